@@ -59,7 +59,7 @@ impl Attach {
     /// How programs get onto this host's interfaces.
     pub fn hook(self) -> Hook {
         match self {
-            Attach::Auto => skep_ebpf_loader::hook_of_kernel(),
+            Attach::Auto => skep_ebpf_loader::kernel_hook(),
             Attach::Clsact => Hook::Clsact,
         }
     }

@@ -25,15 +25,15 @@ const TICK: Duration = Duration::from_secs(1);
 /// Runs forever, removing finished and idle flows and making room in a full table. Sets `warning` while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut crowding = Crowding::default();
-    let is_pressed = || {
-        let pressed = Datapath::now().and_then(|now| tables.is_pressed(now));
+    let is_under_pressure = || {
+        let pressed = Datapath::now().and_then(|now| tables.is_under_pressure(now));
         pressed
             .inspect_err(|error| tracing::warn!(error = %chain(error), "pressure on the flow table not read"))
             .unwrap_or(false)
     };
     let mut pace = Pace::new();
     loop {
-        pace.wait(is_pressed).await;
+        pace.wait(is_under_pressure).await;
         let collected = ask(&tables, |tables| {
             let now = Datapath::now()?;
             Ok((tables.collect(now)?, now))
@@ -62,11 +62,11 @@ impl Pace {
         Pace { tick, due }
     }
 
-    /// Waits for [`PERIOD`], but returns earlier if `is_pressed` reports that the table is full.
-    async fn wait(&mut self, is_pressed: impl Fn() -> bool) {
+    /// Waits for [`PERIOD`], but returns earlier if `is_under_pressure` reports that the table is full.
+    async fn wait(&mut self, is_under_pressure: impl Fn() -> bool) {
         loop {
             let now = self.tick.tick().await;
-            if now + TICK / 2 >= self.due || is_pressed() {
+            if now + TICK / 2 >= self.due || is_under_pressure() {
                 self.due = now + PERIOD;
                 return;
             }
@@ -95,8 +95,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_table_does_not_wait_for_the_next_period() {
         let (mut pace, began) = (Pace::new(), Instant::now());
-        for (is_pressed, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
-            pace.wait(|| is_pressed).await;
+        for (is_under_pressure, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
+            pace.wait(|| is_under_pressure).await;
             assert_eq!(began.elapsed().as_secs(), second);
         }
     }

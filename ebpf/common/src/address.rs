@@ -1,4 +1,5 @@
-//! The types for IPv4, IPv6 and MAC addresses in packets and tables. Also defines the nodes' addresses inside the encrypted tunnel.
+//! The types for IPv4, IPv6 and MAC addresses in packets and tables. Also defines the nodes' addresses inside
+//! the encrypted tunnel.
 
 /// An IPv6 address, or an IPv4 one as `::ffff:a.b.c.d`, as four words in network byte order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -26,7 +27,7 @@ impl Address {
         }
     }
 
-    /// Its 16 bytes, as packets have them.
+    /// The 16 bytes in network order.
     #[inline(always)]
     pub const fn to_bytes(self) -> [u8; 16] {
         let a = self.words_be[0].to_ne_bytes();
@@ -38,26 +39,26 @@ impl Address {
         ]
     }
 
-    /// All zero: "none".
+    /// Whether the address is all zeros, which means "no address".
     #[inline(always)]
     pub const fn is_none(self) -> bool {
         self.words_be[0] == 0 && self.words_be[1] == 0 && self.words_be[2] == 0 && self.words_be[3] == 0
     }
 }
 
-/// First of the addresses that nodes have inside the tunnel of encrypted networks. 240.0.0.0/4 is on no real network, so that an
-/// outer address says by itself which way it belongs.
+/// The first node address inside the encrypted tunnel. No real network uses 240.0.0.0/4, so an outer address
+/// alone shows whether a packet belongs in the tunnel.
 pub const TUNNEL_ADDRESSES: u32 = 0xf000_0000;
-/// Outer address of a node that no packet may go to, because the tunnel to it has no key yet.
-pub const NO_WAY: u32 = u32::MAX;
+/// The outer address of a node that is unreachable because its tunnel has no key yet.
+pub const UNREACHABLE_NODE: u32 = u32::MAX;
 
-/// Is this outer address (host order) one inside the tunnel?
+/// Whether an outer address (host order) is inside the encrypted tunnel.
 #[inline(always)]
-pub const fn is_of_tunnel(address: u32) -> bool {
+pub const fn is_tunnel_address(address: u32) -> bool {
     address >= TUNNEL_ADDRESSES
 }
 
-/// The one router every container sees, on every node and network.
+/// The MAC address of the containers' gateway. It is the same on every node and network.
 pub const GATEWAY_MAC: [u8; 6] = [0x02, 0x42, 0x00, 0x00, 0x00, 0x01];
 
 /// The MAC address of the endpoint with this IPv4 address: 02:42:a:b:c:d.
@@ -66,7 +67,8 @@ pub const fn endpoint_mac(address_be: u32) -> [u8; 6] {
     mac_with_tail(address_be)
 }
 
-/// The MAC address of an endpoint by its last four bytes, which are the endpoint's IPv4 address, whatever else it has.
+/// Builds an endpoint's MAC address from its last four bytes. They are its IPv4 address, also for IPv6
+/// traffic.
 #[inline(always)]
 pub const fn mac_with_tail(tail: u32) -> [u8; 6] {
     let octets = tail.to_ne_bytes();

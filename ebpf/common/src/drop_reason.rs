@@ -1,5 +1,5 @@
-//! All reasons why a packet is dropped, with the texts that `skep net drops` shows, such as "flow table full". The code in
-//! `ebpf/programs/src/` decides which packets are dropped.
+//! All reasons why a packet is dropped, with the texts that `skep net drops` shows, such as "flow table
+//! full". The code in `ebpf/programs/src/` decides which packets are dropped.
 
 macro_rules! drop_reasons {
     ($($(#[$doc:meta])* $name:ident = $value:literal, $text:literal;)*) => {
@@ -12,7 +12,7 @@ macro_rules! drop_reasons {
             /// All reasons, by number.
             pub const ALL: &'static [DropReason] = &[$(DropReason::$name,)*];
 
-            /// For the user.
+            /// The text that users see.
             pub const fn text(self) -> &'static str {
                 match self { $(DropReason::$name => $text,)* }
             }
@@ -21,7 +21,7 @@ macro_rules! drop_reasons {
 }
 
 drop_reasons! {
-    /// Shorter than its own headers say.
+    /// The packet is shorter than its headers claim.
     Malformed = 1, "malformed packet";
     UnsupportedProtocol = 2, "protocol not carried (broadcast, multicast, non-IP, or IPv6 on a network without it)";
     UnknownInterface = 3, "interface belongs to no endpoint";
@@ -56,21 +56,21 @@ drop_reasons! {
     Martian = 32, "source or destination that no packet between hosts has";
     Land = 33, "packet from an address to itself";
     OverlappingFragment = 34, "fragment over the transport header of its first one";
-    /// The client sends it again after a second, and is let in.
+    /// The client retransmits the SYN after a second, and is then admitted.
     SynFlood = 35, "first SYN of a connection during a SYN flood (clients send a second one, which is let in)";
-    /// A packet of an open TCP connection is answered with a reset, everything else with silence.
+    /// A packet of an open TCP connection gets a reset. All other packets are dropped silently.
     NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow)";
     RouteTableFull = 37, "table of flow routes full (connections that are older than a scaling may end)";
     /// The client retransmits the packet.
     SearchLimit = 38, "too many packets of unknown flows just after a service changed";
     NoTunnel = 40, "encrypted network, and no key of the other node is known here";
     WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
-    /// As `SpoofedArp` and `ArpUnknown`.
+    /// This reason and the next are the IPv6 equivalents of `SpoofedArp` and `ArpUnknown`.
     SpoofedNeighbour = 50, "IPv6 neighbour discovery in another's name";
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an address nobody has";
     RouterClaim = 52, "IPv6 router advertisement or redirect from a container";
     NoWayOut = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
-    /// By the node's stack, which has a route to every container that is here.
+    /// The node's stack would deliver the packet, because it has a route to every local container.
     OtherNetwork = 54, "to a container's own address from outside of its network";
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
 }

@@ -1,14 +1,16 @@
-//! The layout of the flow table. Each translated flow has one entry for both directions. The layout also covers the ports of
-//! fragmented packets. `state.rs` has the idle timeouts, and `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
+//! The layout of the flow table. Each translated flow has one entry for both directions. The layout also
+//! covers the ports of fragmented packets. `state.rs` has the idle timeouts, and
+//! `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
 //!
-//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact, has no collisions, and
-//! does not depend on the list of tasks. Replies find the flow too, because the task's endpoint contains the VIP of the task's
-//! service.
+//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact,
+//! has no collisions, and does not depend on the list of tasks. Replies find the flow too, because the task's
+//! endpoint contains the VIP of the task's service.
 //!
-//! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. To find
-//! the flow for a packet from the client, the program tries the task that the flow's row or the flow's route names. A client may
-//! connect from one source port to several nodes at once, and all these connections may reach one task. The later flow then gets a
-//! substitute client port ([`crate::hash::stand_in_port`]). Look-ups for packets from the client try that port as well.
+//! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry
+//! only that tuple. To find the flow for a packet from the client, the program tries the task that the flow's
+//! row or the flow's route names. A client may connect from one source port to several nodes at once, and all
+//! these connections may reach one task. The later flow then gets a substitute client port
+//! ([`crate::hash::snat_port`]). Look-ups for packets from the client try that port as well.
 
 use crate::Address;
 
@@ -30,19 +32,21 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// `forward`/`reverse` bit: the client has finished the handshake, or sent a datagram. In `reverse`: the task answered.
+/// `forward`/`reverse` bit: the client has finished the handshake, or sent a datagram. In `reverse`: the task
+/// answered.
 pub const SEEN: u8 = 1;
 /// `forward`/`reverse` bit: this side closed.
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side reset.
 pub const RST: u8 = 4;
 /// `forward` bit: a FIN or reset had a wrong sequence number. From then on only the exact number counts.
-pub const WARY: u8 = 16;
+pub const STRICT_SEQUENCE: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
-pub const DOUBTED: u8 = 32;
+pub const UNVERIFIED_RST: u8 = 32;
 /// `forward` bit: a FIN had an unexpected sequence number. It counts once the task closes, too.
-pub const DOUBTED_FIN: u8 = 64;
-/// `forward` bit: a UDP client sent again in a later second. A flow without responses, such as syslog, then counts as active.
+pub const UNVERIFIED_FIN: u8 = 64;
+/// `forward` bit: a UDP client sent again in a later second. A flow without responses, such as syslog, then
+/// counts as active.
 pub const SUSTAINED: u8 = 128;
 
 /// `FlowValue::origin`: the client came in by an uplink of the return node.
@@ -52,15 +56,15 @@ pub const ORIGIN_HOST: u8 = 2;
 
 /// `FlowValue::flags`: replies leave from the task's node.
 pub const FLOW_DSR: u8 = 1;
-/// `FlowValue::flags`: an ingress address was dialed; replies leave through whoever holds it.
+/// `FlowValue::flags`: the client dialed an ingress address, so replies leave through its holder.
 pub const FLOW_INGRESS: u8 = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct FlowValue {
-    /// What the client dialed.
+    /// The original destination.
     pub dialed: Address,
-    /// Where it went.
+    /// The translated destination.
     pub task: Address,
     pub dialed_port_be: u16,
     pub task_port_be: u16,
@@ -70,15 +74,16 @@ pub struct FlowValue {
     pub origin: u8,
     /// `FLOW_` bits.
     pub flags: u8,
-    /// Node the client's last packet came in through.
+    /// The entry node of the client's last packet.
     pub return_node: u32,
     /// Seconds of CLOCK_MONOTONIC.
     pub last_seen_s: u32,
-    /// The client's own port where another one stands for it in the key; 0: the key has it.
+    /// The client's real port if the key has a SNAT port; otherwise 0.
     pub client_port_be: u16,
     pub pad: u16,
-    /// TCP. During the handshake: what the client must acknowledge. Then: about what the task expects from the client next. Once the
-    /// task has closed its side: the sequence number of that packet.
+    /// TCP only. During the handshake, this is the number that the client must acknowledge. Afterwards, it
+    /// approximates the client's next sequence number. Once the task has sent a FIN, it is the sequence
+    /// number of that segment.
     pub sequence: u32,
 }
 
@@ -89,8 +94,8 @@ pub struct FragmentKey {
     pub network: u32,
     pub source: Address,
     pub destination: Address,
-    /// What fragments of one datagram have in common beside their addresses: of IPv4 the identification and, in the upper
-    /// half, the protocol; of IPv6 its longer identification.
+    /// Identifies the datagram. IPv4: the identification field, with the protocol in the upper half. IPv6:
+    /// the 32-bit identification field.
     pub datagram: u32,
 }
 

@@ -1,10 +1,11 @@
-//! Flow routes. A flow is *displaced* if its task is not the first in the flow's row, usually because the service was scaled. The
-//! task's node announces each displaced flow to the nodes of that row, which store a route to the flow.
+//! Flow routes. A flow is *displaced* if its task is not the first in the flow's row, usually because the
+//! service was scaled. The task's node announces each displaced flow to the nodes of that row, which store a
+//! route to the flow.
 
 use crate::{Address, PUBLISHED_V6, PublishedKey};
 
-/// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a [`crate::MeshHeader`] whose `node` is the
-/// receiver. The payload is a list of [`Announcement`]s.
+/// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a
+/// [`crate::MeshHeader`] whose `node` is the receiver. The payload is a list of [`Announcement`]s.
 pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
 /// Announcements in one frame. The frame fits into an encrypted tunnel over a link with an MTU of 1,280.
 pub const MAX_ANNOUNCEMENTS: usize = 16;

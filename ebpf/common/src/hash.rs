@@ -1,5 +1,6 @@
-//! Hashes that all nodes must compute identically. They choose a client's row in a published port's table, and rank the tasks in that
-//! row. Another hash chooses a substitute client port when a task could not otherwise tell two connections apart.
+//! Hashes that all nodes must compute identically. They choose a client's row in a published port's table,
+//! and rank the tasks in that row. Another hash chooses a substitute client port when a task could not
+//! otherwise tell two connections apart.
 
 use crate::Address;
 
@@ -11,8 +12,8 @@ pub const fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Hash of a flow to a port. The dialed address is left out: every node of the swarm, and whoever sees only an ICMP
-/// error, finds the same task.
+/// Hashes a flow. The hash omits the dialed address, so that the client reaches the same task through every
+/// node.
 #[inline(always)]
 pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16, protocol: u8) -> u64 {
     let w = &client.words_be;
@@ -24,8 +25,8 @@ pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16,
     mix(mix(mix(seed ^ high) ^ low) ^ ports)
 }
 
-/// Hash of a client alone, for ports with `published::BY_CLIENT`. An IPv6 client is its /64, in which a host chooses addresses freely
-/// (RFC 8981).
+/// Hash of a client alone, for ports with `published::BY_CLIENT`. An IPv6 client is its /64, in which a host
+/// chooses addresses freely (RFC 8981).
 #[inline(always)]
 pub fn client_hash(seed: u64, client: &Address) -> u64 {
     let w = &client.words_be;
@@ -48,14 +49,15 @@ pub const fn scale(hash: u64, count: u32) -> u32 {
     (((hash >> 32) * count as u64) >> 32) as u32
 }
 
-/// Ports that may stand for a client's own, beside it.
-pub const STAND_IN_PORTS: u32 = 2;
+/// The number of SNAT ports to try if the client's own port is taken.
+pub const SNAT_PORTS: u32 = 2;
 
-/// What a task sees in place of the client's port when another flow of that client has the same towards it. Below the ports
-/// that clients choose by themselves (32768 and up on Linux, 49152 in RFC 6335), so that hardly one is taken; a privileged
-/// port stays one. Flows are found by it: it never changes.
+/// Returns a substitute source port for a flow that would collide with another flow at the same task. The
+/// port is below the ephemeral range (from 32768 on Linux, from 49152 in RFC 6335), so it is rarely taken. A
+/// privileged port maps to a privileged port. Do not change this function: look-ups of existing flows depend
+/// on it.
 #[inline(always)]
-pub const fn stand_in_port(client_port_be: u16, dialed_be: u32, dialed_port_be: u16, number: u32) -> u16 {
+pub const fn snat_port(client_port_be: u16, dialed_be: u32, dialed_port_be: u16, number: u32) -> u16 {
     let client_port = u16::from_be(client_port_be) as u64;
     let ports = (client_port << 16) | u16::from_be(dialed_port_be) as u64;
     let hash = mix(mix(ports ^ ((number as u64) << 32)) ^ u32::from_be(dialed_be) as u64);
@@ -98,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn stand_in_ports_never_change_and_keep_their_kind() {
+    fn snat_ports_never_change_and_keep_their_kind() {
         let dialed = u32::from_ne_bytes([192, 0, 2, 1]);
-        let stand_in =
-            |port: u16, number| u16::from_be(stand_in_port(port.to_be(), dialed, 8080_u16.to_be(), number));
-        assert_eq!([stand_in(50_000, 0), stand_in(50_000, 1)], GOLDEN_PORTS);
+        let placeholder =
+            |port: u16, number| u16::from_be(snat_port(port.to_be(), dialed, 8080_u16.to_be(), number));
+        assert_eq!([placeholder(50_000, 0), placeholder(50_000, 1)], GOLDEN_PORTS);
         for port in 0..=u16::MAX {
             let range = if port < 1024 { 512..1024 } else { 1024..32768 };
-            assert!(range.contains(&stand_in(port, 0)) && range.contains(&stand_in(port, 1)));
+            assert!(range.contains(&placeholder(port, 0)) && range.contains(&placeholder(port, 1)));
         }
     }
 

@@ -1,8 +1,9 @@
-//! Definitions that the eBPF programs and user space share. They include the layouts of the maps, a layout version, and a few
-//! functions that both sides must agree on ([`hash`], [`ranking`], [`state`]).
+//! Definitions that the eBPF programs and user space share. They include the layouts of the maps, a layout
+//! version, and a few functions that both sides must agree on ([`hash`], [`ranking`], [`state`]).
 //!
-//! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order carry the suffix `_be`.
-//! Raise [`LAYOUT`] when you change a type, because each layout has a pin directory of its own.
+//! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order
+//! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, because each layout has a pin directory
+//! of its own.
 #![no_std]
 
 mod address;

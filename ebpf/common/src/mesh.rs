@@ -1,20 +1,24 @@
-//! The header of routing mesh packets between nodes. The header replaces the inner MAC addresses, so it adds no bytes.
+//! The header of routing mesh packets between nodes. The header replaces the inner MAC addresses, so it adds
+//! no bytes.
 
 /// `MeshHeader::kind`: a client's packet on its way to a task.
 pub const MESH_FORWARD: u8 = 1;
 /// `MeshHeader::kind`: a task's packet on its way to the client.
 pub const MESH_REPLY: u8 = 2;
-/// `MeshHeader::kind`: a client's packet that the sender could not deliver, on its way back to the entry node.
+/// `MeshHeader::kind`: a client's packet that the sender could not deliver, on its way back to the entry
+/// node.
 pub const MESH_MISS: u8 = 3;
 
 /// `MeshHeader::flags`: an ingress address was dialed.
 pub const MESH_INGRESS: u8 = 1;
-/// `MeshHeader::flags`: only ports that name the dialed address answer on it.
+/// `MeshHeader::flags`: the dialed address serves only the ports that are published on it explicitly.
 pub const MESH_DEDICATED: u8 = 2;
-/// `MeshHeader::flags`: the tasks or the nodes' health changed recently. Another node may have the flow without a route to it.
+/// `MeshHeader::flags`: the tasks or the nodes' health changed recently. Another node may have the flow
+/// without a route to it.
 pub const MESH_UNSETTLED: u8 = 4;
 
-/// The position in the entry node's search for a flow. Other nodes return the cursor unchanged, so the entry node needs no state.
+/// The position in the entry node's search for a flow. Other nodes return the cursor unchanged, so the entry
+/// node needs no state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Cursor {

@@ -1,7 +1,9 @@
-//! Ranks a service's tasks for one row of a published port's table, by rendezvous hashing. All nodes must compute the same rows.
+//! Ranks a service's tasks for one row of a published port's table, by rendezvous hashing. All nodes must
+//! compute the same rows.
 //!
-//! A row has the best task of each of the [`COLUMNS`] best nodes. Draining tasks rank below all other tasks. The loader fills tables
-//! with rows. The eBPF programs compute a row if the port has no table, or if they need the row of an earlier version.
+//! A row has the best task of each of the [`COLUMNS`] best nodes. Draining tasks rank below all other tasks.
+//! The loader fills tables with rows. The eBPF programs compute a row if the port has no table, or if they
+//! need the row of an earlier version.
 
 use crate::hash::weight;
 use crate::{COLUMNS, NO_TASK, Row, TASK_DRAINING, TaskValue};
@@ -86,7 +88,8 @@ impl Ranking {
         if carried.score <= self.columns[COLUMNS - 1].score {
             return;
         }
-        // An insertion sort that ends at the column of the task's node, so that the node's worse task drops out.
+        // An insertion sort that ends at the column of the task's node, so that the node's worse task drops
+        // out.
         for column in &mut self.columns {
             let previous = *column;
             if carried.score > previous.score {
@@ -113,8 +116,8 @@ impl Ranking {
         column_of(&self.columns, column).map_or(0, |column| column.node)
     }
 
-    /// The version, at most `version`, in which this record may have made a node leave the row; 0 if there is none. `self` must be
-    /// the complete ranking at `version`.
+    /// The version, at most `version`, in which this record may have made a node leave the row; 0 if there is
+    /// none. `self` must be the complete ranking at `version`.
     ///
     /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
     #[inline(always)]
@@ -134,8 +137,8 @@ impl Ranking {
     }
 }
 
-/// Like `columns.get(index)`. The compiler may check one copy of a narrow index and use another, and the verifier of Linux 6.1 does
-/// not link the two. The volatile read leaves only one copy.
+/// Like `columns.get(index)`. The compiler may check one copy of a narrow index and use another, and the
+/// verifier of Linux 6.1 does not link the two. The volatile read leaves only one copy.
 #[inline(always)]
 pub fn column_of<T>(columns: &[T; COLUMNS], index: usize) -> Option<&T> {
     // SAFETY: a reference is valid for reads.

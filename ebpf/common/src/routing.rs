@@ -1,6 +1,8 @@
-//! Map entries for traffic that is not between two endpoints: between a container and its host, and through a container that routes.
+//! Map entries for traffic that is not between two endpoints: between a container and its host, and through a
+//! container that routes.
 
-/// `HOST_ALIASES`: an endpoint's address in the subnet of `docker_gwbridge`. The entry is stored under both addresses.
+/// `HOST_ALIASES`: an endpoint's address in the subnet of `docker_gwbridge`. The entry is stored under both
+/// addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct HostAliasValue {

@@ -1,26 +1,26 @@
-//! The layout of a packet report for `skep flows`. `ebpf/programs/src/pace.rs` chooses the packets to report, and
-//! `agent/src/network/core/talk.rs` turns their addresses into names.
+//! The layout of a packet report for `skep flows`. `ebpf/programs/src/sampler.rs` chooses the packets to
+//! report, and `agent/src/network/core/talk.rs` turns their addresses into names.
 
 use crate::Address;
 
-/// One packet, which may stand for several. Addresses and ports are those with which it arrived.
+/// A sampled packet, which may represent several. Addresses and ports are those before translation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Sample {
-    /// None if the packet was dropped before anybody read its headers.
+    /// All zeros if the packet was dropped before its headers were parsed.
     pub source: Address,
     pub destination: Address,
-    /// The task behind a virtual IP or a published port. None: there is none, or the packet did not come that far.
+    /// The task behind a virtual IP or a published port. All zeros if no task was selected.
     pub task: Address,
     /// VNI; 0: not known.
     pub network: u32,
-    /// Interface on which the packet came.
+    /// The receiving interface.
     pub ifindex: u32,
-    /// Of a packet to a published port: the node that the client dialed.
+    /// The entry node, if the packet is for a published port.
     pub entry: u32,
-    /// So many packets were like this one.
+    /// The number of packets that the sample represents.
     pub packets: u32,
-    /// Length of all of them, from their IP headers on.
+    /// The total length of these packets, including their IP headers.
     pub bytes: u32,
     pub source_port_be: u16,
     pub destination_port_be: u16,
@@ -28,12 +28,12 @@ pub struct Sample {
     pub protocol: u8,
     /// Number of the [`crate::DropReason`]; 0: the packet was sent on.
     pub dropped: u8,
-    /// 1: with it, its sender refuses a TCP connection, because nobody listens on the port.
+    /// 1 if the packet is a TCP reset that means "connection refused".
     pub refuses: u8,
     pub _pad: [u8; 3],
 }
 
-/// `WATCH`: who goes on with a packet that a program has finished, by address family. Empty while nobody watches.
+/// The slots of `WATCH`, which holds the sampling program for each address family while `skep flows` runs.
 pub const WATCH_V4: u32 = 0;
 pub const WATCH_V6: u32 = 1;
 

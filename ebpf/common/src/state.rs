@@ -1,10 +1,11 @@
-//! Decides when a TCP or UDP flow counts as established or closed, and when an idle flow expires. Also decides which table holds a
-//! flow before it is established.
+//! Decides when a TCP or UDP flow counts as established or closed, and when an idle flow expires. Also
+//! decides which table holds a flow before it is established.
 //!
-//! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if it has a sequence number
-//! that a forger cannot know. A task's packets always count, because the task's node has checked the sender.
+//! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if
+//! it has a sequence number that a forger cannot know. A task's packets always count, because the task's node
+//! has checked the sender.
 
-use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_VIP, FlowValue, RST, SEEN, WARY};
+use crate::{FIN, FLOW_VIP, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -12,12 +13,14 @@ pub const TCP_SYN: u8 = 2;
 pub const TCP_RST: u8 = 4;
 pub const TCP_ACK: u8 = 16;
 
-/// `FlowValue::sequence` follows the client's data in steps of so many bytes, so that few packets write to the flow.
-const STEP: u32 = 1 << 16;
-/// A client's FIN or reset may be so far ahead of `FlowValue::sequence`: one step, and data that the task has not acknowledged yet.
-const AHEAD: u32 = 1 << 18;
+/// `FlowValue::sequence` follows the client's data in steps of this many bytes, so that few packets write to
+/// the flow.
+const SEQUENCE_STEP: u32 = 1 << 16;
+/// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers one step plus
+/// unacknowledged data.
+const MAX_AHEAD: u32 = 1 << 18;
 
-/// What the state of a flow depends on in a TCP packet.
+/// The fields of a TCP segment that affect the flow's state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Segment {
     pub flags: u8,
@@ -32,12 +35,13 @@ pub const fn is_control(tcp_flags: u8) -> bool {
     tcp_flags & (TCP_SYN | TCP_FIN | TCP_RST) != 0
 }
 
-/// Notes a packet of the client. `is_genuine`: nobody else can have sent it. Returns whether it finishes the handshake.
+/// Updates the flow for a segment from the client. `is_trusted` means that the source cannot be spoofed.
+/// Returns whether the segment completes the handshake.
 ///
-/// A FIN or reset with a wrong number makes the flow wary: from then on only the exact number counts, so that a stranger has one
-/// guess, however many packets follow.
+/// After a FIN or reset with a wrong sequence number, only the exact number is accepted. An attacker
+/// therefore gets only one guess at the window.
 #[inline(always)]
-pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) -> bool {
+pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) -> bool {
     if segment.flags & TCP_SYN != 0 {
         return false;
     }
@@ -47,10 +51,10 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) ->
         if end == 0 {
             return false;
         }
-        if is_genuine || is_expected(flow, segment.sequence) {
+        if is_trusted || is_expected(flow, segment.sequence) {
             flow.forward |= end;
         } else {
-            flow.forward |= WARY | if resets { DOUBTED } else { DOUBTED_FIN };
+            flow.forward |= STRICT_SEQUENCE | if resets { UNVERIFIED_RST } else { UNVERIFIED_FIN };
         }
         return false;
     }
@@ -58,8 +62,8 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) ->
         flow.forward |= RST;
         return false;
     }
-    let hears = segment.acknowledged == flow.sequence;
-    if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !hears {
+    let acknowledges_syn = segment.acknowledged == flow.sequence;
+    if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
         return false;
     }
     // A reset before this packet was forged, or was the task's answer to a forged packet.
@@ -77,21 +81,27 @@ const fn closes(segment: &Segment) -> u8 {
 /// Whether the task expects this sequence number from its client, as far as the flow knows.
 #[inline(always)]
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
-    // The flow has another number now, and only minutes to live.
+    // After the task's FIN, `sequence` no longer tracks the client. The flow expires within minutes anyway.
     if flow.reverse & FIN != 0 {
         return true;
     }
-    let allowed = if flow.forward & WARY != 0 { 1 } else { AHEAD };
+    let allowed = if flow.forward & STRICT_SEQUENCE != 0 {
+        1
+    } else {
+        MAX_AHEAD
+    };
     sequence.wrapping_sub(flow.sequence) < allowed
 }
 
-/// Whether [`from_task`] has to see a packet of an established flow that neither begins nor ends it.
+/// Whether an ordinary segment of an established flow must be passed to [`from_task`].
 #[inline(always)]
-pub const fn is_news(flow: &FlowValue, acknowledged: u32) -> bool {
-    (flow.forward | flow.reverse) & (RST | WARY) != 0 || acknowledged.wrapping_sub(flow.sequence) >= STEP
+pub const fn needs_update(flow: &FlowValue, acknowledged: u32) -> bool {
+    (flow.forward | flow.reverse) & (RST | STRICT_SEQUENCE) != 0
+        || acknowledged.wrapping_sub(flow.sequence) >= SEQUENCE_STEP
 }
 
-/// Notes a packet of the task. Each but a reset shows that the task still has the connection, whatever resets came before.
+/// Updates the flow for a segment from the task. Any segment except a reset proves that the connection still
+/// exists, and cancels earlier resets.
 #[inline(always)]
 pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     if segment.flags & TCP_RST != 0 {
@@ -108,22 +118,24 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // A task sends data only to a client whose handshake it has accepted, such as one that answered an earlier SYN cookie.
+    // A task sends data only to a client whose handshake it has accepted, such as one that answered an
+    // earlier SYN cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
-    // An honest FIN can look wrong, for example far ahead at the end of a fast upload, and the client does not repeat it.
-    let both_close = if flow.forward & DOUBTED_FIN != 0 {
+    // A valid FIN can look wrong, for example far ahead at the end of a fast upload, and the client does not
+    // repeat it.
+    let both_close = if flow.forward & UNVERIFIED_FIN != 0 {
         closes(segment)
     } else {
         0
     };
-    let forward = flow.forward & !(RST | DOUBTED) | SEEN | both_close;
+    let forward = flow.forward & !(RST | UNVERIFIED_RST) | SEEN | both_close;
     let reverse = flow.reverse & !RST | SEEN | closes(segment);
     let is_changed = forward != flow.forward || reverse != flow.reverse;
     if closes(segment) != 0 {
         flow.sequence = segment.sequence;
-    } else if reverse & FIN == 0 && (is_changed || is_news(flow, segment.acknowledged)) {
+    } else if reverse & FIN == 0 && (is_changed || needs_update(flow, segment.acknowledged)) {
         flow.sequence = segment.acknowledged;
     }
     // Packets of the client may change `forward` on another CPU at this moment.
@@ -135,21 +147,27 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     }
 }
 
-/// Nothing more is to be expected of it; a SYN with the same tuple is a new flow.
+/// Whether the connection has ended. A SYN with the same tuple then starts a new flow.
 #[inline(always)]
-pub const fn is_over(value: &FlowValue) -> bool {
+pub const fn is_closed(value: &FlowValue) -> bool {
     (value.forward & FIN != 0 && value.reverse & FIN != 0) || (value.forward | value.reverse) & RST != 0
 }
 
-/// How far behind the end of what a task said its client may be, and how long a task's last packet may be, in bytes.
-const BEHIND: u32 = 1 << 24;
-const LAST: u32 = 1 << 20;
+/// How far the client's acknowledgement may lag behind the task's FIN, and the max length of the FIN's
+/// segment, in bytes.
+const MAX_BEHIND: u32 = 1 << 24;
+const MAX_LAST_SEGMENT: u32 = 1 << 20;
 
-/// Whether a packet of the client belongs to this connection, which is over, and not to a later one with the same addresses and ports:
-/// it acknowledges what this task said last, or somewhat less. `acknowledged`: its TCP acknowledgement number.
+/// Whether a client's acknowledgement number is near the task's FIN. If so, the packet belongs to this closed
+/// connection, not to a newer one with the same tuple.
 #[inline(always)]
-pub const fn still_hears(value: &FlowValue, acknowledged: u32) -> bool {
-    value.reverse & FIN != 0 && value.sequence.wrapping_add(LAST).wrapping_sub(acknowledged) < BEHIND + LAST
+pub const fn acknowledges_close(value: &FlowValue, acknowledged: u32) -> bool {
+    value.reverse & FIN != 0
+        && value
+            .sequence
+            .wrapping_add(MAX_LAST_SEGMENT)
+            .wrapping_sub(acknowledged)
+            < MAX_BEHIND + MAX_LAST_SEGMENT
 }
 
 /// TCP: the handshake is finished. UDP: the task has answered.
@@ -158,14 +176,14 @@ pub const fn is_established(value: &FlowValue) -> bool {
     value.reverse & SEEN != 0 && value.forward & SEEN != 0
 }
 
-/// Whether the flow belongs into the table of established flows, where floods cannot evict it.
+/// Whether the flow belongs in the table of established flows, where floods cannot evict it.
 #[inline(always)]
 pub const fn is_open(value: &FlowValue) -> bool {
-    is_established(value) && !is_over(value)
+    is_established(value) && !is_closed(value)
 }
 
-/// Flows that are not established, are over, or wait for room are in tables where the oldest gives way. Each kind of flow has its
-/// own, so that a flood of one kind evicts no flow of another.
+/// The LRU tables for flows that are half-open, are closed, or do not fit into the established table. Each
+/// kind of flow has its own table, so that a flood of one kind cannot evict the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HalfOpen {
     /// TCP to published ports.
@@ -173,14 +191,14 @@ pub enum HalfOpen {
     /// UDP to published ports.
     Datagrams,
     /// From containers to virtual IPs.
-    Inside,
+    Vip,
 }
 
 impl HalfOpen {
     #[inline(always)]
     pub const fn of(kind: u8, protocol: u8) -> Self {
         if kind == FLOW_VIP {
-            Self::Inside
+            Self::Vip
         } else if protocol == TCP {
             Self::Connections
         } else {
@@ -189,18 +207,19 @@ impl HalfOpen {
     }
 }
 
-/// Idle seconds after which a flow is forgotten. UDP as nf_conntrack (30 and 120), TCP longer than any application's
-/// patience: IPVS' 900 s break idle database connections.
+/// The idle timeout in seconds. The UDP values match nf_conntrack. The TCP value is long, because the 900 s
+/// of IPVS break idle database connections.
 pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
     let either = value.forward | value.reverse;
     match protocol {
         TCP if either & RST != 0 => 10,
-        // As long as the task may wait for its last packets (TIME_WAIT): another flow of the client gets another port meanwhile.
-        TCP if is_over(value) => 60,
+        // Covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT port.
+        TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,
-        // A task does not answer a reset outside of its window, so the flow must outlive the two hours of TCP's keepalive.
-        TCP if either & DOUBTED != 0 => 3 * 3600,
+        // A task does not answer a reset outside of its window, so the flow must outlive the two hours of
+        // TCP's keepalive.
+        TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 => 120,
         _ => 30,

@@ -1,42 +1,49 @@
-//! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, ingress addresses, published ports and allowed
-//! clients. Also limits the total number of tasks behind published ports. `ebpf/programs/src/bin/datapath/maps.rs` declares the maps,
-//! and `ebpf/loader/src/core/contents.rs` computes their contents.
+//! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, ingress addresses,
+//! published ports and allowed clients. Also limits the total number of tasks behind published ports.
+//! `ebpf/programs/src/bin/datapath/maps.rs` declares the maps, and `ebpf/loader/src/core/contents.rs`
+//! computes their contents.
 
 use crate::Address;
 
-/// Networks and interfaces have a record for each address family: that of IPv6 stands under their number with this bit.
-pub const SIDE_V6: u32 = 1 << 31;
+/// Networks and interfaces have one entry for each address family. This bit is set in the key of the IPv6
+/// entry.
+pub const KEY_V6: u32 = 1 << 31;
 
-/// `PROGRAMS`: which program goes on with the IPv6 packets of another,
+/// The slots of `PROGRAMS` for the tail calls that handle IPv6 packets.
 pub const CONTAINER_V6: u32 = 0;
 pub const OVERLAY_V6: u32 = 1;
 pub const UPLINK_V6: u32 = 2;
-/// and with what `from_uplink` has unpacked.
+/// The slot of `PROGRAMS` for packets that `from_uplink` has decapsulated.
 pub const OVERLAY: u32 = 3;
 
-/// Size of `HEARD` (2 MiB) and `KNOWN` (256 KiB), so that a client's SYN is still known after a second of 400,000 others.
-pub const HEARD_GROUPS: u32 = 1 << 16;
-/// Size of `OPENED` (128 KiB). Senders in one group have one share.
-pub const SENDER_GROUPS: u32 = 1 << 14;
+/// The size of `HEARD` (2 MiB) and `KNOWN` (256 KiB). A SYN is remembered for a second at 400,000 SYNs per
+/// second.
+pub const SYN_BUCKETS: u32 = 1 << 16;
+/// The size of `OPENED` (128 KiB). The senders in one bucket share a quota.
+pub const SENDER_BUCKETS: u32 = 1 << 14;
 /// Size of `BULK`; streams share slots.
 pub const BULK_SLOTS: u32 = 4096;
-/// EtherType of the packets by which nodes test the way of overlay networks (IEEE 802: free for experiments). Those that come out of
-/// the tunnel are the stack's, which gives them to the agent.
+/// The EtherType of overlay path tests (IEEE 802, local experimental). The programs pass these packets to the
+/// stack, where the agent receives them.
 pub const ETHERTYPE_TEST: u16 = 0x88b5;
-/// First payload bytes of a datagram by which a node tries whether its packets arrive with another's source address.
+/// The first payload bytes of a datagram that tests whether a node can send with another node's source
+/// address.
 pub const FOREIGN_MAGIC: [u8; 4] = *b"skef";
-/// Length of such a packet from its IP header on, in bytes. `FOREIGN` holds those that came, until user space takes them.
+/// The IP length of such a datagram, in bytes. `FOREIGN` queues the datagrams for user space.
 pub const FOREIGN_LENGTH: usize = 72;
-/// The whole payload of a knock: a datagram to the probe port of a silent node. The node's data plane sends the knock back.
-pub const KNOCK: [u8; 4] = *b"skek";
+/// The payload of an echo packet (as in BFD). It is sent to the probe port of a silent node, whose data plane
+/// reflects it.
+pub const ECHO_PAYLOAD: [u8; 4] = *b"skek";
 
-/// Value of `MARKS`: the node is gone, and its flows with it.
+/// Value of `MARKS`: the node is dead, and its flows are lost.
 pub const MARK_GONE: u32 = 1;
-/// Value of `MARKS`: its agent is away, its kernel is not. It is the second choice for new flows; what it has goes on.
+/// Value of `MARKS`: the node's agent is down, but its kernel still forwards. Existing flows continue, and
+/// new flows prefer other nodes.
 pub const MARK_SILENT: u32 = 2;
-/// Connections that were opened while a node was marked, and went elsewhere, are told from its old ones for so many seconds after:
-/// as long as it remembers connections that are over. Larger values of `MARKS` are the second of CLOCK_MONOTONIC when this ends.
-pub const MARK_FADES_S: u32 = SETTLE_TIME_S;
+/// How long a node counts as recovering after its mark is cleared, in seconds. Flows that opened during the
+/// mark are on other nodes, and may not have routes yet. A value of `MARKS` above [`MARK_SILENT`] is the end
+/// of this period, in seconds of CLOCK_MONOTONIC.
+pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
 
 /// Written into the programs' read-only data when they are loaded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -52,27 +59,28 @@ pub struct Config {
     pub mesh_address_be: u32,
     /// MAC address of the node's end of its own veth pair.
     pub host_mac: [u8; 6],
-    /// What nodes say to each other: the managers' TCP port, the probes' and the data path's UDP ports.
+    /// The ports for traffic between nodes: TCP for the managers, and UDP for the probes and the data path.
     pub control_port_be: u16,
     pub probe_port_be: u16,
     pub data_port_be: u16,
 }
 
-/// `INTERFACES`: by ifindex, see [`SIDE_V6`]. What nearly every packet of a container needs stands here, so that one look-up finds
-/// it: the containers' other addresses are in `SOURCES`, the networks in `NETWORKS`.
+/// `INTERFACES`, by ifindex and [`KEY_V6`]. The entry duplicates data from `SOURCES` and `NETWORKS`, so that
+/// most packets need only one look-up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct InterfaceValue {
     pub container: u32,
     pub network: u32,
-    /// The container's address on this interface, and the VIP of the service it stands behind.
+    /// The container's address on this interface, and the VIP of its service.
     pub address: Address,
     pub vip: Address,
     /// The record of `network`.
-    pub site: NetworkValue,
-    /// Network and address of the same container that mesh flows are translated to; 0 and none if it has no such.
+    pub network_config: NetworkValue,
+    /// The network of `ingress`, the container's address for mesh flows. Both are zero if the container has
+    /// no such address.
     pub ingress_network: u32,
-    /// The container's MAC address there, see [`crate::mac_with_tail`].
+    /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
     pub ingress: Address,
 }
@@ -89,21 +97,22 @@ pub struct SourceKey {
 #[repr(C)]
 pub struct SourceValue {
     pub network: u32,
-    /// The VIP of the service this address stands behind; kept while the task drains.
+    /// The VIP of the address's service. It is kept while the task drains.
     pub vip: Address,
 }
 
-/// `NetworkValue::flags`: no way out.
+/// `NetworkValue::flags`: the network has no external connectivity.
 pub const NETWORK_INTERNAL: u32 = 1;
 /// `NetworkValue::flags`: mesh flows are translated into this network.
 pub const NETWORK_INGRESS: u32 = 2;
-/// `NetworkValue::flags`: it has more subnets than `subnet`, so its endpoints tell who else is inside.
+/// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to it if it is
+/// in `ENDPOINTS`.
 pub const NETWORK_SUBNETS: u32 = 4;
 
-/// `NetworkValue::flags`: packets between nodes go through the tunnel, and through nothing else.
+/// `NetworkValue::flags`: packets between nodes must use the encrypted tunnel.
 pub const NETWORK_ENCRYPTED: u32 = 8;
 
-/// `NETWORKS`: by VNI, see [`SIDE_V6`].
+/// `NETWORKS`: by VNI, see [`KEY_V6`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct NetworkValue {
@@ -114,7 +123,7 @@ pub struct NetworkValue {
     pub flags: u32,
 }
 
-/// `ENDPOINTS`: who has an address in a network. VIPs stand there too.
+/// `ENDPOINTS`: the container addresses and VIPs of each network.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct EndpointKey {
@@ -126,7 +135,7 @@ pub struct EndpointKey {
 pub const ENDPOINT_CONTAINER: u32 = 1;
 /// `EndpointValue::kind`: a service's virtual address.
 pub const ENDPOINT_VIP: u32 = 2;
-/// `EndpointValue::flags`: it stands behind its VIP and takes new flows.
+/// `EndpointValue::flags`: the endpoint is a backend of its VIP, and accepts new flows.
 pub const ENDPOINT_SERVING: u32 = 1;
 /// `EndpointValue::flags`: its network is [`NETWORK_ENCRYPTED`].
 pub const ENDPOINT_ENCRYPTED: u32 = 2;
@@ -139,14 +148,14 @@ pub struct EndpointValue {
     pub node: u32,
     /// Host side of its veth; 0 on other nodes.
     pub ifindex: u32,
-    /// Of a VIP: number of backends.
+    /// The number of backends, if the endpoint is a VIP.
     pub backends: u32,
-    /// Of a container of this node: its MAC address, see [`crate::mac_with_tail`].
+    /// The last four bytes of a local container's MAC address. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
     pub vip: Address,
 }
 
-/// `BACKENDS`: the compact list of a VIP.
+/// `BACKENDS`: the backends of a VIP, in consecutive slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct BackendKey {
@@ -168,72 +177,75 @@ pub struct BackendValue {
 #[repr(C)]
 pub struct NodeValue {
     pub underlay: Address,
-    /// Largest IP packet that fits through the tunnel to it; 0: not known.
+    /// The overlay's path MTU to the node; 0 if unknown.
     pub mtu: u32,
-    /// The same for packets that are encrypted on the way.
+    /// The path MTU for encrypted packets.
     pub encrypted_mtu: u32,
-    /// For packets of encrypted networks: its address inside the tunnel. 0: none is known.
+    /// The node's address inside the encrypted tunnel; 0 if unknown.
     pub tunnel_be: u32,
-    /// For packets of published ports, if not `underlay`: `tunnel_be`, or [`crate::NO_WAY`].
+    /// The outer address for an encrypted routing mesh: `tunnel_be` or [`crate::UNREACHABLE_NODE`]. 0 means
+    /// that the mesh uses `underlay`.
     pub mesh_be: u32,
 }
 
-/// `OwnAddressValue::flags`: an address of the swarm, not of this node alone.
+/// `OwnAddressValue::flags`: the address is an ingress address.
 pub const OWN_INGRESS: u32 = 1;
-/// `OwnAddressValue::flags`: only ports that name the address answer on it.
+/// `OwnAddressValue::flags`: the address serves only the ports that are published on it explicitly.
 pub const OWN_DEDICATED: u32 = 2;
 /// `OwnAddressValue::flags`: the node has several uplinks, so a reply needs a route lookup.
 pub const OWN_MULTIHOMED: u32 = 4;
 
-/// `OWN_ADDRESSES`: by address, what clients may dial at this node.
+/// `OWN_ADDRESSES`: the addresses on which this node accepts clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct OwnAddressValue {
-    /// Where packets with it as source leave; 0: wherever the route to the client leads.
+    /// The egress interface for packets with this source address. 0 means that a route look-up decides.
     pub ifindex: u32,
     pub flags: u32,
-    /// Of that interface, for the answers to ARP.
+    /// The interface's MAC address, for ARP replies.
     pub mac: [u8; 6],
     pub pad: u16,
 }
 
-/// `HOLDERS`: by ingress address, who answers for it now. Written from the probes' thread.
+/// `HOLDERS`: the current holder of each ingress address. The probe thread writes this map.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct HolderValue {
-    /// 0: nobody known.
+    /// 0 if the holder is unknown.
     pub node: u32,
-    /// Second of CLOCK_MONOTONIC in which this was last said, see [`HOLDER_IS_OLD_S`].
-    pub told_s: u32,
-    /// Nanoseconds of CLOCK_MONOTONIC until which this node is the holder; 0: it is not.
+    /// The time of the last update, in seconds of CLOCK_MONOTONIC. See [`HOLDER_TTL_S`].
+    pub updated_s: u32,
+    /// The end of this node's lease, in nanoseconds of CLOCK_MONOTONIC. 0 if this node is not the holder.
     pub until_ns: u64,
 }
 
-/// Who holds an address is said again each second. When nobody has said it for so long, the agent of this node is down and knows of
-/// no take-over: the node that a client's last packet came in through is the better way back to it.
-pub const HOLDER_IS_OLD_S: u32 = 5;
+/// How long an entry of `HOLDERS` is valid. The agent refreshes it every second. An older entry means that
+/// the agent is down and may have missed a failover, so replies use the flow's entry node instead.
+pub const HOLDER_TTL_S: u32 = 5;
 
-/// How long the node's stack keeps an ingress address once its lease is over: the valid lifetime it is added with.
-pub const STACK_KEEPS_NS: u64 = 10_000_000_000;
+/// The valid lifetime of an ingress address on its interface. The stack may keep the address this long after
+/// the lease ends.
+pub const ADDRESS_LIFETIME_NS: u64 = 10_000_000_000;
 
-/// `LOCAL_ADDRESSES`: addresses on which the node's own sockets find published ports, beside the loopback.
+/// `LOCAL_ADDRESSES`: the addresses, besides loopback, at which the node's own sockets reach published ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct LocalAddressValue {
-    /// What is dialed instead.
-    pub stand_in_be: u32,
-    /// 1: outside clients find published ports there too. 0: an address on a bridge, say.
+    /// The translated destination.
+    pub placeholder_be: u32,
+    /// 1 if outside clients also reach published ports at this address. 0 for a bridge's address, for
+    /// example.
     pub outside: u32,
 }
 
-/// `PublishedKey::protocol`: the port as IPv6 clients find it, with the tasks' IPv6 addresses.
+/// `PublishedKey::protocol`: marks the port's entry for IPv6 clients, which lists the tasks' IPv6 addresses.
 pub const PUBLISHED_V6: u16 = 1 << 8;
 
-/// `PUBLISHED`: by protocol and port, and for a port that names its ingress address by that.
+/// `PUBLISHED`: by protocol, port and, optionally, a dedicated ingress address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct PublishedKey {
-    /// None: own addresses, and all ingress addresses that are not dedicated.
+    /// All zeros matches the node's addresses and all ingress addresses that are not dedicated.
     pub address: Address,
     pub protocol: u16,
     pub port_be: u16,
@@ -243,7 +255,8 @@ pub struct PublishedKey {
 #[repr(C)]
 pub struct PublishedValue {
     pub seed: u64,
-    /// First row in `ROWS`, or [`NO_ROWS`]. Swapped as a whole, so a packet sees the old table or the new one.
+    /// First row in `ROWS`, or [`NO_ROWS`]. Swapped as a whole, so a packet sees the old table or the new
+    /// one.
     pub rows_base: u32,
     pub rows_mask: u32,
     /// First task in `TASKS`.
@@ -256,8 +269,9 @@ pub struct PublishedValue {
     pub retired: u16,
     /// Bits of [`published`].
     pub flags: u32,
-    /// The time of the last change of the tasks or the affinity, in units of 1/[`VERSIONS_PER_S`] s of CLOCK_MONOTONIC. Each change
-    /// gets a higher version. 0: the port has never changed. Versions of different nodes are not comparable.
+    /// The time of the last change of the tasks or the affinity, in units of 1/[`VERSIONS_PER_S`] s of
+    /// CLOCK_MONOTONIC. Each change gets a higher version. 0: the port has never changed. Versions of
+    /// different nodes are not comparable.
     pub version: u32,
     /// The set in `ALLOWED` that a client must be in; 0: everybody may connect.
     pub allowed: u32,
@@ -271,13 +285,14 @@ impl PublishedValue {
     }
 }
 
-/// `PublishedValue::rows_base`: the port has no table, and the programs compute each packet's row from the tasks.
+/// `PublishedValue::rows_base`: the port has no table, and the programs compute each packet's row from the
+/// tasks.
 pub const NO_ROWS: u32 = u32::MAX;
 
 /// The resolution of [`PublishedValue::version`]. 32 bits last for 17 years of uptime.
 pub const VERSIONS_PER_S: u32 = 8;
-/// How long after a change a displaced flow may lack a route, in seconds. This covers several lost announcements, and the time until
-/// the managers give up on a node whose agent is down.
+/// How long after a change a displaced flow may lack a route, in seconds. This covers several lost
+/// announcements, and the time until the managers give up on a node whose agent is down.
 pub const SETTLE_TIME_S: u32 = 60;
 
 /// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
@@ -290,13 +305,15 @@ pub const fn is_recent(version: u32, now_s: u32) -> bool {
 pub mod published {
     /// Replies leave from the task's node.
     pub const DSR: u32 = 1;
-    /// Published by the node's Docker Engine: the programs only check who may connect, and leave the rest to the node's stack.
+    /// Published by the node's Docker Engine: the programs only check who may connect, and leave the rest to
+    /// the node's stack.
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
     /// Set by the loader after [`BY_CLIENT`] has changed: open connections may have begun in another row.
     pub const AFFINITY_CHANGED: u32 = 8;
-    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to its firewall, which passes them on.
+    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to its firewall, which
+    /// passes them on.
     pub const PASSED: u32 = 16;
     /// The port may have had [`PASSED`]. The TCP connections of that time still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
@@ -306,7 +323,7 @@ pub mod published {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct AllowedKey {
-    /// Number of the set, see [`SIDE_V6`]: `::/0` shall not include IPv4 addresses, which stand in `address` as mapped ones.
+    /// The set's number, with [`KEY_V6`] for IPv6. The bit keeps `::/0` from matching IPv4-mapped addresses.
     pub set: u32,
     pub address: Address,
 }
@@ -328,11 +345,11 @@ pub struct Row {
     pub tasks: [u16; COLUMNS],
 }
 
-/// `TaskValue::flags`: keeps its flows, gets no new ones.
+/// `TaskValue::flags`: the task keeps its flows, but gets no new ones.
 pub const TASK_DRAINING: u32 = 1;
 
-/// `TASKS`: one list for each service and address family. The current tasks come first, sorted by `task_hash`. They are followed by
-/// *retired* records, which describe recent versions of the list.
+/// `TASKS`: one list for each service and address family. The current tasks come first, sorted by
+/// `task_hash`. They are followed by *retired* records, which describe recent versions of the list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct TaskValue {
@@ -357,10 +374,11 @@ impl TaskValue {
 
 /// Rows of all tables together (4 MiB). Tables only save time: see [`NO_ROWS`].
 pub const MAX_ROWS: u32 = 1 << 19;
-/// Tasks of all lists together (10 MiB): those of a full ingress network (/16) in both address families, and as many again, because a
-/// new list is written beside the old one.
+/// The capacity of `TASKS` (10 MiB). It fits a full ingress network (/16) in both address families twice,
+/// because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`swarm/src/core/ports.rs`), and each has up to two entries.
+/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`swarm/src/core/ports.rs`), and each has up to
+/// two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The part of `PUBLISHED` that ports with [`published::HOST`] may take.
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;
@@ -385,7 +403,8 @@ mod pod {
 
     macro_rules! pod {
         ($($name:ty),*) => { $(
-            // SAFETY: repr(C), Copy, made of integers, without padding (sizes asserted where fields differ in width).
+            // SAFETY: repr(C), Copy, made of integers, without padding (sizes asserted where fields differ in
+            // width).
             unsafe impl aya::Pod for $name {}
         )* };
     }

@@ -1,11 +1,13 @@
-//! Numeric codes for what a program did with a packet (passed, redirected, dropped). Tests and the packet counters read these codes.
-//! `drop_reason.rs` lists the reasons for drops.
+//! Numeric codes for what a program did with a packet (passed, redirected, dropped). Tests and the packet
+//! counters read these codes. `drop_reason.rs` lists the reasons for drops.
 
 /// `cb[0]`: handed to the node's stack.
 pub const VERDICT_PASS: u32 = 1;
-/// `cb[0]`: redirected; `cb[1]` says how, `cb[2]` is the interface, `cb[3]` the VNI, `cb[4]` the outer IPv4 address (host order).
+/// `cb[0]`: redirected; `cb[1]` says how, `cb[2]` is the interface, `cb[3]` the VNI, `cb[4]` the outer IPv4
+/// address (host order).
 pub const VERDICT_REDIRECT: u32 = 2;
-/// `cb[0]`: dropped; `cb[1]` is the [`crate::DropReason`]. An answer (RST, ICMP error) may have been sent: then `cb[2]` is its interface.
+/// `cb[0]`: dropped; `cb[1]` is the [`crate::DropReason`]. A reply (RST, ICMP error) may have been sent: then
+/// `cb[2]` is its interface.
 pub const VERDICT_DROP: u32 = 3;
 
 /// `cb[1]`: into the peer of the interface's veth.

@@ -1,13 +1,14 @@
-//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and read its counters.
-//! `places` attaches and upgrades the programs, `publish` writes published ports, and `flows` counts and expires flows. `liveness`
-//! records dead nodes and the holders of ingress addresses. `sockets` serves local processes, and `watch` reports who talks to whom.
-//! `routes` announces displaced flows.
+//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and
+//! read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and
+//! `flows` counts and expires flows. `liveness` records dead nodes and the holders of ingress addresses.
+//! `sockets` serves local processes, and `watch` reports who talks to whom. `routes` announces displaced
+//! flows.
 
-mod before;
+mod attachments;
 mod flows;
 mod foreign;
 mod liveness;
-mod places;
+mod previous;
 mod publish;
 mod routes;
 mod sockets;
@@ -28,6 +29,7 @@ use crate::core::contents::{Contents, contents};
 use crate::core::slots::Written;
 use crate::core::sockets::local_addresses;
 use crate::io::attach;
+use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::bpffs;
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
@@ -35,18 +37,17 @@ use crate::io::flows::ESTABLISHED;
 use crate::io::kernel;
 use crate::io::maps::{self, Maps};
 use crate::io::object::{self, OBJECT, ObjectError, Program, Source};
-use crate::io::place::{AttachError, Hook, Place};
 use crate::io::raw_map::RawMapError;
 use crate::io::table::MapsError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
-use before::Before;
 pub use flows::FlowTables;
+use previous::PreviousLayout;
 pub use routes::FlowRoutes;
-pub use watch::{Seen, Watch};
+pub use watch::{FlowSample, Watch};
 
-/// What can go wrong between the agent and the kernel.
+/// An error of the data plane's user-space half.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatapathError {
@@ -80,37 +81,38 @@ pub struct Build {
 }
 
 impl Build {
-    /// What this crate carries.
+    /// The build that is embedded in this crate.
     pub const THIS: Self = Self {
         layout: LAYOUT,
         object: OBJECT,
     };
 }
 
-/// Loaded, attached and pinned programs and maps of this node. All calls belong into the node's network namespace.
+/// Loaded, attached and pinned programs and maps of this node. All calls must run in the node's network
+/// namespace.
 pub struct Datapath {
     config: DatapathConfig,
     pins: PathBuf,
     object: Ebpf,
-    /// Programs for IPv6 are loaded: from the first network or published port on that has it.
+    /// Whether the IPv6 programs are loaded. They are loaded on first use.
     has_ipv6: bool,
     maps: Maps,
     constants: Config,
     build: Build,
-    attached: BTreeSet<Place>,
-    /// How places are attached now, and how they shall be.
+    attached: BTreeSet<AttachPoint>,
+    /// The hook in use. It may differ from `requested_hook` during an upgrade.
     hook: Hook,
-    asked: Hook,
-    /// Groups of programs on sockets that are at work and of this version.
+    requested_hook: Hook,
+    /// The groups of socket programs for which this build is attached.
     sockets: BTreeSet<Group>,
     /// Pins of other layouts.
     older: Vec<PathBuf>,
-    /// The one of them whose programs forward until ours have been told what to do.
-    before: Option<Before>,
-    /// The tasks and rows of published ports in the kernel; empty after a restart, then they are written anew.
+    /// The layout whose programs keep forwarding until the first sync has filled the new maps.
+    previous: Option<PreviousLayout>,
+    /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: Written,
-    /// Gone when these programs have no part in packets any more.
-    life: Arc<()>,
+    /// Lets a [`Watch`] detect that this value was dropped.
+    alive_token: Arc<()>,
 }
 
 impl fmt::Debug for Datapath {
@@ -123,16 +125,16 @@ impl fmt::Debug for Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs, or takes over what an earlier agent pinned. Maps are kept as they are. Programs of the same build and
-    /// constants are kept, too; others are replaced in place.
+    /// Loads the programs, or takes over what an earlier agent pinned. Maps are kept as they are. Programs of
+    /// the same build and constants are kept, too; others are replaced in place.
     ///
     /// # Errors
-    /// See [`DatapathError`]. What was pinned already stays and goes on forwarding.
+    /// See [`DatapathError`]. Programs that are already pinned keep forwarding.
     pub fn open(config: DatapathConfig) -> Result<Self, DatapathError> {
         Self::open_at(config, kernel::hook())
     }
 
-    /// [`Datapath::open`] with a choice that the kernel's version makes otherwise.
+    /// Like [`Datapath::open`], but uses `hook` regardless of the kernel's version.
     ///
     /// # Errors
     /// As [`Datapath::open`].
@@ -140,7 +142,7 @@ impl Datapath {
         Self::open_build(config, hook, Build::THIS)
     }
 
-    /// [`Datapath::open_at`] with the programs of another build: for tests of what a change between builds does.
+    /// Like [`Datapath::open_at`], but with the programs of another build. Upgrade tests use this.
     ///
     /// # Errors
     /// As [`Datapath::open`].
@@ -149,12 +151,12 @@ impl Datapath {
         let pins = config.pin_dir.join(format!("v{}", build.layout));
         bpffs::prepare(&pins)?;
         let older = bpffs::siblings(&pins)?;
-        let before = Before::find(&older)?;
-        let is_new = before.is_none() && !pins.join(ESTABLISHED).exists();
+        let previous = PreviousLayout::find(&older)?;
+        let is_new = previous.is_none() && !pins.join(ESTABLISHED).exists();
         let constants = constants(&config)?;
         maps::check(&pins)?;
         maps::share(&older, &pins)?;
-        let source = source(build, &pins, config.max_flows, before.as_ref());
+        let source = source(build, &pins, config.max_flows, previous.as_ref());
         let loaded = object::load(&source, &constants).map_err(DatapathError::from);
         let mut object = match loaded {
             Ok(object) => object,
@@ -176,13 +178,13 @@ impl Datapath {
             constants,
             build,
             attached: BTreeSet::new(),
-            hook: before.as_ref().map_or(hook, Before::hook),
-            asked: hook,
+            hook: previous.as_ref().map_or(hook, PreviousLayout::hook),
+            requested_hook: hook,
             sockets: BTreeSet::new(),
             older,
-            before,
+            previous,
             written: Written::default(),
-            life: Arc::default(),
+            alive_token: Arc::default(),
         };
         datapath.take_over()?;
         datapath.take_over_sockets();
@@ -194,15 +196,15 @@ impl Datapath {
             self.build,
             &self.pins,
             self.config.max_flows,
-            self.before.as_ref(),
+            self.previous.as_ref(),
         )
     }
 
     /// Makes the kernel's maps and attachments equal to `tables`; additions before removals.
     ///
     /// # Errors
-    /// Stops at the first map that cannot be written; a later call with the same tables goes on from there. Interfaces
-    /// that cannot be attached and ports that cannot be published are no error but stand in the report.
+    /// Stops at the first map that cannot be written. A later call resumes there. Failures to attach an
+    /// interface or to publish a port are listed in the report instead.
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
         let mut report = SyncReport::default();
         if !self.has_ipv6 && need_ipv6(tables) {
@@ -210,31 +212,31 @@ impl Datapath {
             self.has_ipv6 = true;
         }
         let macs = macs(tables, &mut report);
-        let wanted = contents(tables, &self.maps.contents.endpoints.held, &macs);
+        let desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
         let local = local_addresses(tables, self.config.mesh_address);
-        report.written += self.add(&wanted)?;
+        report.written += self.add(&desired)?;
         report.written += self.maps.local_addresses.add(&local)?;
         self.maps.set_metrics_port(tables.metrics_port)?;
         self.publish(tables, &mut report)?;
-        self.place(tables, &mut report)?;
-        report.sockets = self.place_sockets();
+        self.sync_attachments(tables, &mut report)?;
+        report.sockets = self.attach_sockets();
         report.removed += self.withdraw(tables)?;
         report.removed += self.maps.local_addresses.prune(&local)?;
-        report.removed += self.prune(&wanted)?;
-        self.leave_other_layouts();
+        report.removed += self.prune(&desired)?;
+        self.remove_other_layouts();
         Ok(report)
     }
 
-    fn add(&mut self, wanted: &Contents) -> Result<usize, DatapathError> {
-        let own = wanted.nodes.get(&self.config.node_index);
+    fn add(&mut self, desired: &Contents) -> Result<usize, DatapathError> {
+        let own = desired.nodes.get(&self.config.node_index);
         let underlay = own.and_then(|own| own.underlay.to_v4());
         self.maps.set_own_underlay(underlay.unwrap_or(0))?;
-        Ok(self.maps.contents.add(wanted)?)
+        Ok(self.maps.contents.add(desired)?)
     }
 
-    fn prune(&mut self, wanted: &Contents) -> Result<usize, DatapathError> {
-        self.maps.unmark_all_but(&wanted.nodes)?;
-        Ok(self.maps.contents.prune(wanted)?)
+    fn prune(&mut self, desired: &Contents) -> Result<usize, DatapathError> {
+        self.maps.unmark_all_but(&desired.nodes)?;
+        Ok(self.maps.contents.prune(desired)?)
     }
 
     /// Packets dropped so far, by reason; reasons that never occurred are left out.
@@ -264,7 +266,7 @@ impl Datapath {
         })
     }
 
-    /// Runs a program on a packet without sending it anywhere; flows and counters are changed as by a real one.
+    /// Runs a program on a packet without sending it. Flows and counters change as for a real packet.
     ///
     /// # Errors
     /// When the kernel refuses the packet (shorter than an Ethernet header, unknown interface).
@@ -276,20 +278,19 @@ impl Datapath {
         Ok(test_run::run(&mut self.object, program, packet)?)
     }
 
-    /// What the kernel says of the loaded programs: name, size in bytes as translated, and instructions the verifier
-    /// walked through.
+    /// Returns each loaded program's name, translated size in bytes, and number of verified instructions.
     ///
     /// # Errors
-    /// When the kernel does not tell.
+    /// When the program information cannot be read.
     pub fn programs(&mut self) -> Result<Vec<(&'static str, u32, u32)>, DatapathError> {
         Ok(object::sizes(&mut self.object)?)
     }
 
-    /// Lets go of the kernel's objects. `remove`: detach everything and delete the pins (the node leaves the swarm);
-    /// otherwise everything goes on forwarding.
+    /// Closes the handles. With `remove`, also detaches the programs and deletes the pins, for a node that
+    /// leaves the swarm. Otherwise, the programs keep forwarding.
     ///
     /// # Errors
-    /// All that could not be removed; the rest is.
+    /// When some pins cannot be removed. The others are still removed.
     pub fn close(self, remove: bool) -> Result<(), DatapathError> {
         if remove {
             Self::remove(&self.config.pin_dir)
@@ -298,10 +299,11 @@ impl Datapath {
         }
     }
 
-    /// Detaches all programs of any build that are pinned there, and deletes the pins, without loading anything.
+    /// Detaches all programs of any build that are pinned there, and deletes the pins, without loading
+    /// anything.
     ///
     /// # Errors
-    /// All that could not be removed; the rest is.
+    /// When some pins cannot be removed. The others are still removed.
     pub fn remove(pin_dir: &Path) -> Result<(), DatapathError> {
         let all = bpffs::layouts(pin_dir)?;
         let errors = all.iter().flat_map(|pins| attach::sweep(pins));
@@ -325,7 +327,8 @@ fn need_ipv6(tables: &Tables) -> bool {
         || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 
-/// MAC addresses of the interfaces of ingress addresses, read anew each time: they change with bonds and bridges.
+/// Reads the MAC addresses of the interfaces of ingress addresses. They are not cached, because those of
+/// bonds and bridges change.
 fn macs(tables: &Tables, report: &mut SyncReport) -> BTreeMap<u32, [u8; 6]> {
     let interfaces: BTreeSet<u32> = tables.ingress.iter().map(|entry| entry.ifindex).collect();
     let mut macs = BTreeMap::new();
@@ -357,19 +360,24 @@ fn constants(config: &DatapathConfig) -> Result<Config, DatapathError> {
     })
 }
 
-fn source<'a>(build: Build, pins: &'a Path, max_flows: u32, before: Option<&'a Before>) -> Source<'a> {
+fn source<'a>(
+    build: Build,
+    pins: &'a Path,
+    max_flows: u32,
+    previous: Option<&'a PreviousLayout>,
+) -> Source<'a> {
     Source {
         object: build.object,
         pins,
         max_flows,
-        gated: before.is_some(),
-        flows_of: before.and_then(Before::flows).map(PathBuf::as_path),
+        gated: previous.is_some(),
+        flows_of: previous.and_then(PreviousLayout::flows).map(PathBuf::as_path),
     }
 }
 
-/// Maps without programs are of no use to anybody: these were made for programs that the kernel refused.
+/// Removes the pinned maps after a failed load, unless attached programs use them.
 fn discard(pins: &Path) {
-    let unused = attach::placed(pins).is_ok_and(|placed| placed.is_empty());
+    let unused = attach::attachments(pins).is_ok_and(|placed| placed.is_empty());
     if unused {
         for error in bpffs::clear(pins) {
             tracing::warn!(error = %chain(&error), "maps without programs stay");

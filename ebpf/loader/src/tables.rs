@@ -1,9 +1,9 @@
-//! Defines the agent's input to the data plane, such as networks, endpoints and published ports, and the data plane's reports. Also
-//! has the warnings for when a node's own processes cannot reach published ports. The maps in the kernel have a different layout
-//! (`ebpf/common/src/tables.rs`).
+//! Defines the agent's input to the data plane, such as networks, endpoints and published ports, and the data
+//! plane's reports. Also has the warnings for when a node's own processes cannot reach published ports. The
+//! maps in the kernel have a different layout (`ebpf/common/src/tables.rs`).
 //!
-//! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the vectors does not change the
-//! result.
+//! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the
+//! vectors does not change the result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +13,15 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 
-/// What stays the same for the life of a node's data plane.
+/// The settings that are fixed for the lifetime of a node's data plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatapathConfig {
     /// Directory on a bpffs that belongs to this node alone; made if it is missing.
     pub pin_dir: PathBuf,
     /// The flow-based VXLAN device (`external nolearning`), in the caller's network namespace.
     pub vxlan_ifindex: u32,
-    /// The same for packets of encrypted networks: its socket is where nothing but the WireGuard device is. 0: there is none.
+    /// The VXLAN device for encrypted networks; 0 if there is none. Its socket is reachable only through the
+    /// WireGuard device.
     pub tunnel_ifindex: u32,
     /// `skep1`: the end of the node's own veth pair that carries `from_host`.
     pub host_ifindex: u32,
@@ -42,7 +43,8 @@ pub struct DatapathConfig {
     pub probe_port: u16,
     /// UDP port of the VXLAN device, out of containers' reach.
     pub data_path_port: u16,
-    /// Size of the table of established flows (half-open ones have a table of their own of an eighth of this).
+    /// Size of the table of established flows (half-open ones have a table of their own of an eighth of
+    /// this).
     pub max_flows: u32,
 }
 
@@ -50,19 +52,21 @@ pub struct DatapathConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tables {
     pub nodes: Vec<NodeEntry>,
-    /// The public addresses of nodes behind NAT, with their indexes. `nodes` may have the local addresses instead.
+    /// The public addresses of nodes behind NAT, with their indexes. `nodes` may have the local addresses
+    /// instead.
     pub node_aliases: BTreeMap<IpAddr, u32>,
     pub uplinks: Vec<UplinkEntry>,
-    /// Addresses of this node beside those of its uplinks and the loopback: its own sockets find published ports there too.
+    /// The node's addresses other than loopback and those of its uplinks. Local sockets reach published ports
+    /// at these, too.
     pub other_addresses: Vec<IpAddr>,
     pub networks: Vec<NetworkEntry>,
     pub endpoints: Vec<EndpointEntry>,
     pub services: Vec<ServiceEntry>,
     pub published: Vec<PublishedEntry>,
-    /// The same ports for IPv6 clients, where tasks have IPv6 addresses: with these, and without an ingress address.
+    /// The ports for IPv6 clients, with the tasks' IPv6 addresses.
     pub published_v6: Vec<PublishedEntry>,
     pub ingress: Vec<IngressEntry>,
-    /// Packets of published ports go through the tunnel.
+    /// Whether the routing mesh uses the encrypted tunnel.
     pub mesh_encrypted: bool,
     /// TCP port of the node's metrics on the resolver's address. Containers reach nothing else there but DNS.
     pub metrics_port: Option<u16>,
@@ -90,13 +94,13 @@ pub struct RouterEntry {
     pub networks: Vec<Ipv4Net>,
 }
 
-/// An address of the swarm on which published ports answer on whatever node its packets reach.
+/// An ingress address. Any node that receives its packets serves the published ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
-    /// Interface of this node that carries it: ARP for it is answered there while this node holds it. 0: none, this node cannot hold it.
+    /// The interface on which this node answers ARP while it holds the address. 0 if the node cannot hold it.
     pub ifindex: u32,
-    /// Only ports that name the address answer on it.
+    /// Whether the address serves only the ports that are published on it explicitly.
     pub dedicated: bool,
 }
 
@@ -106,11 +110,12 @@ pub struct NodeEntry {
     pub index: u32,
     /// Outer address of its VXLAN packets.
     pub underlay: IpAddr,
-    /// Largest IP packet, in bytes, that fits through the tunnel to it.
+    /// The overlay's path MTU to the node, in bytes.
     pub mtu: u32,
-    /// The same for packets that are encrypted on the way.
+    /// The path MTU for encrypted packets.
     pub encrypted_mtu: u32,
-    /// Its addresses inside the tunnel, see [`crate::TUNNEL_ADDRESSES`]: packets come from any and go to the last.
+    /// The node's addresses inside the tunnel (see [`crate::TUNNEL_ADDRESSES`]). Packets are accepted from
+    /// all of them, and sent to the last.
     pub tunnel: Vec<Ipv4Addr>,
 }
 
@@ -122,7 +127,8 @@ pub struct UplinkEntry {
     pub addresses: Vec<IpAddr>,
     pub kind: UplinkKind,
     pub has_default_route: bool,
-    /// The interface has neither the data path address nor a default route, so other nodes are not expected on it.
+    /// The interface has neither the data path address nor a default route, so other nodes are not expected
+    /// on it.
     pub is_secondary: bool,
 }
 
@@ -145,12 +151,12 @@ pub struct NetworkEntry {
     /// 4096 and above, below 2^24.
     pub vni: u32,
     pub subnet: IpNet,
-    /// It has others beside `subnet`: whoever has an address in the network is inside.
+    /// Whether the network has further subnets. Its endpoints then determine which addresses belong to it.
     pub more_subnets: bool,
     pub gateway: IpAddr,
     /// Largest IP packet, in bytes, that containers of this network may send to another node.
     pub mtu: u32,
-    /// No way to the outside; the resolver stays reachable.
+    /// Whether external traffic is blocked. The resolver stays reachable.
     pub internal: bool,
     /// The network that mesh flows are translated into.
     pub ingress: bool,
@@ -169,12 +175,12 @@ pub struct EndpointEntry {
     pub local: Option<LocalEndpoint>,
 }
 
-/// Where a local endpoint is plugged in.
+/// The interface and container of a local endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalEndpoint {
     /// Host side of its veth.
     pub ifindex: u32,
-    /// Shared by all endpoints of one container, and by no other's; not 0.
+    /// A unique, nonzero number for the container. All its endpoints share it.
     pub container: u32,
 }
 
@@ -187,7 +193,8 @@ pub struct ServiceEntry {
     pub backends: Vec<IpAddr>,
 }
 
-/// A port published on every node. A service may have thousands: they stand side by side in [`Tables`] and share their lists.
+/// A port published on every node. A service may have thousands. They must be adjacent in [`Tables`] to share
+/// their task list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
@@ -203,7 +210,8 @@ pub struct PublishedEntry {
     pub ingress_vni: u32,
     /// Bits of [`crate::published`].
     pub flags: u32,
-    /// The (dedicated) ingress address it answers on; `None`: own addresses and all ingress addresses that are not dedicated.
+    /// The port's dedicated ingress address. `None` means the node's addresses and all ingress addresses that
+    /// are not dedicated.
     pub ingress_address: Option<IpAddr>,
     /// Networks of the clients that may connect from outside; empty: everybody may.
     pub allowed: Arc<[IpNet]>,
@@ -254,20 +262,21 @@ pub struct SyncReport {
     pub attached: Vec<u32>,
     /// Interfaces a program was detached from.
     pub detached: Vec<u32>,
-    /// Interfaces that could not be attached (typically: the veth is gone already), with the reason. Try again with the next sync.
+    /// Interfaces that could not be attached (typically: the veth is gone already), with the reason. Try
+    /// again with the next sync.
     pub failed: Vec<(u32, String)>,
-    /// Published ports that are not as they should be, with the reason.
+    /// Ports that could not be published as requested, with the reason.
     pub refused: Vec<(u16, String)>,
-    /// What the node's own sockets do without, because programs on them could not be attached. Try again with the next sync.
+    /// Socket programs that could not be attached. The next sync retries.
     pub sockets: Vec<SocketProblem>,
 }
 
-/// Programs on the node's own sockets that are not at work.
+/// The effect of socket programs that could not be attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SocketProblem {
-    /// The loopback and own addresses do not lead to published ports.
+    /// Local processes cannot reach published ports on loopback or on the node's addresses.
     NotDialed(String),
-    /// Nothing keeps other processes from published ports while the agent is away.
+    /// Other processes can bind published ports while the agent is down.
     NotGuarded(String),
 }
 
@@ -307,7 +316,7 @@ pub struct FlowUsage {
 pub struct TableUsage {
     pub used: u64,
     pub limit: u32,
-    /// Kernel memory it has, full or empty.
+    /// The table's kernel memory.
     pub bytes: u64,
 }
 
@@ -315,10 +324,10 @@ pub struct TableUsage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlowReport {
     pub established: u64,
-    /// Room for established flows.
+    /// The capacity of the established table.
     pub limit: u32,
     pub half_open: u64,
     pub expired: u64,
-    /// Established flows that gave way, because the table was full.
+    /// Established flows that were evicted because the table was full.
     pub evicted: u64,
 }

@@ -2,7 +2,8 @@
 
 use crate::family::Ip;
 
-/// Ones' complement sum of big-endian 16-bit words, not folded; an odd last byte counts as if a zero followed.
+/// Ones' complement sum of big-endian 16-bit words, not folded; an odd last byte counts as if a zero
+/// followed.
 #[inline(always)]
 pub fn sum(bytes: &[u8], start: u32) -> u32 {
     let mut total = start;

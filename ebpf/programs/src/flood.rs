@@ -1,25 +1,27 @@
-//! Detects the start and end of a SYN flood. During a flood, `bin/datapath/flood.rs` drops each client's first SYN.
+//! Detects the start and end of a SYN flood. During a flood, `bin/datapath/flood.rs` drops each client's
+//! first SYN.
 //!
-//! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after a
-//! second (RFC 6298, 2.1). That second SYN is let in. The check costs one table look-up, whereas a task's answer costs the node twenty
-//! times as much. After a client has finished a handshake, it is admitted at once for a while. This helps clients such as load
-//! balancers.
+//! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends
+//! its SYN again after a second (RFC 6298, 2.1). That second SYN is let in. The check costs one table
+//! look-up, whereas a task's answer costs the node twenty times as much. After a client has finished a
+//! handshake, it is admitted at once for a while. This helps clients such as load balancers.
 //!
-//! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a share of the table: [`Opened`].
+//! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
+//! [`UdpQuota`].
 
-/// Handshakes that no client has finished, by the second. Written by every CPU without a lock: a count that is lost is one of
-/// thousands.
+/// Counts unfinished handshakes per second. All CPUs write without a lock, because a few lost updates do not
+/// matter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Handshakes {
     second: u32,
     unfinished: u32,
-    /// When there were too many last.
+    /// The last second in which the limit was exceeded.
     flooded_s: u32,
 }
 
 impl Handshakes {
-    /// Counts one more. `true`: in this second or the one before there were more than `limit` unfinished ones.
+    /// Counts a new handshake. Returns whether `limit` was exceeded in this or the previous second.
     #[inline(always)]
     pub fn begin(&mut self, now_s: u32, limit: u32) -> bool {
         if self.second != now_s {
@@ -39,28 +41,28 @@ impl Handshakes {
     }
 }
 
-/// A sender's share, in new UDP flows per second. One sender needs over two minutes to fill 8,192 places, and no idle flow lives
-/// that long.
-const SHARE: u32 = 64;
+/// A sender's quota of new UDP flows. One sender needs over two minutes to fill 8,192 slots, which is longer
+/// than the idle timeout.
+const FLOWS_PER_SECOND: u32 = 64;
 
-/// The UDP flows that a sender has opened in one second. Flows beyond the sender's share wait in a table of their own, where they
-/// evict only each other. Every CPU writes the count without a lock, so a few more flows may count as within the share.
+/// Counts a sender's new UDP flows per second. Flows over the quota go to a separate table, where they evict
+/// only each other. All CPUs write without a lock, so the quota is approximate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
-pub struct Opened {
+pub struct UdpQuota {
     second: u32,
     flows: u32,
 }
 
-impl Opened {
-    /// Counts a new flow. `false`: the flow is beyond the share.
+impl UdpQuota {
+    /// Counts a new flow. Returns `false` if it exceeds the quota.
     #[inline(always)]
     pub fn take(&mut self, now_s: u32) -> bool {
         if self.second != now_s {
             self.second = now_s;
             self.flows = 0;
         }
-        if self.flows >= SHARE {
+        if self.flows >= FLOWS_PER_SECOND {
             return false;
         }
         self.flows += 1;
@@ -68,51 +70,51 @@ impl Opened {
     }
 }
 
-/// A client is remembered for so long.
-const KNOWN_S: u32 = 600;
-/// In steps of so many seconds.
+/// How long a client stays verified, in seconds.
+const VERIFIED_TTL_S: u32 = 600;
+/// The resolution of the timestamp, in seconds.
 const STEP_S: u32 = 16;
 
-/// The client of a group that finished a handshake last: a mark of 16 bits, and when.
+/// The last client of a bucket that completed a handshake: a 16-bit fingerprint and a 16-bit timestamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
-pub struct Known(u32);
+pub struct VerifiedClient(u32);
 
-impl Known {
+impl VerifiedClient {
     #[inline(always)]
-    pub fn note(mark: u16, now_s: u32) -> Self {
-        Self((mark as u32) << 16 | (now_s / STEP_S) & 0xffff)
+    pub fn new(fingerprint: u16, now_s: u32) -> Self {
+        Self((fingerprint as u32) << 16 | (now_s / STEP_S) & 0xffff)
     }
 
     #[inline(always)]
-    pub fn is(self, mark: u16, now_s: u32) -> bool {
+    pub fn is(self, fingerprint: u16, now_s: u32) -> bool {
         let age = (now_s / STEP_S).wrapping_sub(self.0) & 0xffff;
-        self.0 >> 16 == mark as u32 && age <= KNOWN_S / STEP_S
+        self.0 >> 16 == fingerprint as u32 && age <= VERIFIED_TTL_S / STEP_S
     }
 }
 
-/// Words of a group: four marks fit into each.
+/// Words per bucket. Each word holds four fingerprints.
 const WORDS: usize = 4;
-/// A one in each mark's place.
+/// The value 1 in each 16-bit lane.
 const ONES: u64 = 0x0001_0001_0001_0001;
 
-/// The last sixteen SYNs of a group of flows: a mark of 16 bits for each, the newest in the lowest bits.
+/// The 16-bit fingerprints of a bucket's last sixteen SYNs. The newest is in the lowest bits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
-pub struct Heard([u64; WORDS]);
+pub struct RecentSyns([u64; WORDS]);
 
-impl Heard {
-    /// Is this mark among them? If not, it takes the place of the oldest.
+impl RecentSyns {
+    /// Returns whether the fingerprint is present. If not, it replaces the oldest one.
     #[inline(always)]
-    pub fn again(&mut self, mark: u16) -> bool {
-        // Places are empty by 0.
-        let mark = if mark == 0 { 1 } else { mark as u64 };
+    pub fn check_and_insert(&mut self, fingerprint: u16) -> bool {
+        // 0 marks an empty slot.
+        let fingerprint = if fingerprint == 0 { 1 } else { fingerprint as u64 };
         let [a, b, c, d] = self.0;
-        if has(a, mark) || has(b, mark) || has(c, mark) || has(d, mark) {
+        if has(a, fingerprint) || has(b, fingerprint) || has(c, fingerprint) || has(d, fingerprint) {
             return true;
         }
         self.0 = [
-            a << 16 | mark,
+            a << 16 | fingerprint,
             b << 16 | a >> 48,
             c << 16 | b >> 48,
             d << 16 | c >> 48,
@@ -121,10 +123,10 @@ impl Heard {
     }
 }
 
-/// Is one of the four marks this one? (A word has a zero among its parts if a borrow reaches a part's highest bit that was not set.)
+/// Whether any 16-bit lane of `word` equals the fingerprint. This is the usual SWAR test for a zero lane.
 #[inline(always)]
-const fn has(word: u64, mark: u64) -> bool {
-    let differences = word ^ (mark * ONES);
+const fn has(word: u64, fingerprint: u64) -> bool {
+    let differences = word ^ (fingerprint * ONES);
     differences.wrapping_sub(ONES) & !differences & (ONES << 15) != 0
 }
 
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_sender_has_its_share_in_each_second() {
-        let mut opened = Opened::default();
+        let mut opened = UdpQuota::default();
         for now_s in [100, 101] {
             assert_eq!((0..1000).filter(|_| opened.take(now_s)).count(), 64);
         }
@@ -166,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_client_is_known_for_ten_minutes() {
-        let known = Known::note(7, 100_000);
+        let known = VerifiedClient::new(7, 100_000);
         assert!(known.is(7, 100_000) && known.is(7, 100_590));
         assert!(!known.is(8, 100_000) && !known.is(7, 100_630) && !known.is(7, 99_000));
     }
@@ -174,12 +176,12 @@ mod tests {
     proptest! {
         #[test]
         fn the_last_sixteen_are_known(marks in proptest::collection::vec(1_u16..40, 0..200)) {
-            let mut heard = Heard::default();
+            let mut recent = RecentSyns::default();
             let mut last = VecDeque::new();
-            for mark in marks {
-                prop_assert_eq!(heard.again(mark), last.contains(&mark));
-                if !last.contains(&mark) {
-                    last.push_front(mark);
+            for fingerprint in marks {
+                prop_assert_eq!(recent.check_and_insert(fingerprint), last.contains(&fingerprint));
+                if !last.contains(&fingerprint) {
+                    last.push_front(fingerprint);
                     last.truncate(16);
                 }
             }

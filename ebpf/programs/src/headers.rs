@@ -1,5 +1,5 @@
-//! The parsed headers of an IP packet, and the IP protocol numbers. Also decides which packets can open a connection. `parse.rs` reads
-//! the headers from the packet.
+//! The parsed headers of an IP packet, and the IP protocol numbers. Also decides which packets can open a
+//! connection. `parse.rs` reads the headers from the packet.
 
 use skep_ebpf_common::state::Segment;
 pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};
@@ -43,14 +43,14 @@ impl<A> Tuple<A> {
     }
 }
 
-/// `Headers::form`: TCP, UDP or an ICMP message of its own.
+/// `Headers::form`: an unfragmented packet that is not an ICMP error about a flow.
 pub const FORM_WHOLE: u8 = 0;
 /// `Headers::form`: first fragment; it has the ports.
 pub const FORM_FIRST_FRAGMENT: u8 = 1;
 /// `Headers::form`: later fragment; `tuple` has no ports.
 pub const FORM_LATER_FRAGMENT: u8 = 2;
-/// `Headers::form`: an ICMP error about a packet of a flow. `tuple` and `protocol` are what a packet of that flow would
-/// have that goes in the error's own direction: the embedded tuple, reversed.
+/// `Headers::form`: an ICMP error about a flow. `protocol` is that of the quoted packet. `tuple` is the
+/// quoted tuple reversed, so that it has the error's direction.
 pub const FORM_ERROR: u8 = 3;
 /// `Headers::form`: later fragment that would change the transport header of its first one (RFC 1858).
 pub const FORM_OVERLAPPING: u8 = 4;
@@ -71,7 +71,7 @@ pub struct Headers<A = u32> {
     pub acknowledged: u32,
     /// Length of the IP packet in bytes as its header says.
     pub length: u16,
-    /// Of the flow; see [`FORM_ERROR`].
+    /// The flow's protocol. See [`FORM_ERROR`].
     pub protocol: u8,
     pub tcp_flags: u8,
     pub icmp_type: u8,
@@ -82,7 +82,7 @@ pub struct Headers<A = u32> {
     pub dont_fragment: u8,
     /// Length of the transport header; 0 where unknown.
     pub l4_header: u8,
-    /// Of an ICMP error: length of the embedded IP header.
+    /// The length of the IP header that an ICMP error quotes.
     pub embedded_header: u8,
 }
 
@@ -97,7 +97,7 @@ impl<A> Headers<A> {
         }
     }
 
-    /// What a TCP packet means for the state of its flow.
+    /// The TCP fields that affect the flow's state.
     #[inline(always)]
     pub fn segment(&self) -> Segment {
         let headers = usize::from(self.l4) + usize::from(self.l4_header);
@@ -109,14 +109,15 @@ impl<A> Headers<A> {
         }
     }
 
-    /// Does this packet answer the first of a TCP flow?
+    /// Whether the packet is a SYN-ACK.
     #[inline(always)]
     pub fn accepts(&self) -> bool {
         let both = TCP_SYN | TCP_ACK;
         self.protocol == TCP && self.tcp_flags & both == both && self.form != FORM_ERROR
     }
 
-    /// Does it say that nobody listens? Only the answer to a first packet has no sequence number to go on from (RFC 9293, 3.10.7.1).
+    /// Whether the packet means "connection refused". A reset for a SYN has the sequence number 0 (RFC 9293,
+    /// 3.10.7.1).
     #[inline(always)]
     pub fn refuses(&self) -> bool {
         let both = TCP_RST | TCP_ACK;

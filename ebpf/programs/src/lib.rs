@@ -1,22 +1,23 @@
-//! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs themselves are in
-//! `bin/datapath/`, with one file for each place where packets come in.
+//! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs
+//! themselves are in `bin/datapath/`, with one file for each place where packets come in.
 //!
-//! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and [`family`] covers the
-//! differences between IPv4 and IPv6. [`checksum`] and [`translate`] change headers. [`answer`] and [`neighbour`] build replies.
-//! [`suspect`] finds invalid packets, and [`flood`] detects SYN floods. [`mesh`] chooses a task. [`pace`] samples packets for
-//! `skep flows`. [`sockets`] has the rules for the node's own sockets.
+//! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and
+//! [`family`] covers the differences between IPv4 and IPv6. [`checksum`] and [`translate`] change headers.
+//! [`response`] and [`neighbour`] build replies. [`validate`] finds invalid packets, and [`flood`] detects
+//! SYN floods. [`mesh`] chooses a task. [`sampler`] samples packets for `skep flows`. [`sockets`] has the
+//! rules for the node's own sockets.
 #![no_std]
 
-pub mod answer;
 pub mod checksum;
 pub mod family;
 pub mod flood;
 pub mod headers;
 pub mod mesh;
 pub mod neighbour;
-pub mod pace;
 pub mod packet;
 pub mod parse;
+pub mod response;
+pub mod sampler;
 pub mod sockets;
-pub mod suspect;
 pub mod translate;
+pub mod validate;

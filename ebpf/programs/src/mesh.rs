@@ -1,10 +1,13 @@
-//! Chooses the task for a packet to a published port. `bin/datapath/balancer.rs` implements [`Node`] with the eBPF maps.
+//! Chooses the task for a packet to a published port. `bin/datapath/balancer.rs` implements [`Node`] with the
+//! eBPF maps.
 //!
-//! The entry node sends the packet to the first node of the flow's row. That node has the flow, or has a route to it
-//! ([`skep_ebpf_common::RouteKey`]), or treats the flow as new. So a packet takes one or two hops.
+//! The entry node sends the packet to the first node of the flow's row. That node has the flow, or has a
+//! route to it ([`skep_ebpf_common::RouteKey`]), or treats the flow as new. So a packet takes one or two
+//! hops.
 //!
-//! Routes arrive a moment after the change that makes them necessary. A port is therefore *unsettled* for a while after each change.
-//! During that time, a node returns a packet of an unknown flow to the entry node, which runs the [`search`].
+//! Routes arrive a moment after the change that makes them necessary. A port is therefore *unsettled* for a
+//! while after each change. During that time, a node returns a packet of an unknown flow to the entry node,
+//! which runs the [`search`].
 
 mod node;
 pub mod search;
@@ -15,9 +18,11 @@ use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
 use self::search::phase;
 
-/// Hops after which a packet returns to its entry node: to the row's first node, to the first node by a newer table, and along a route.
+/// Hops after which a packet returns to its entry node: to the row's first node, to the first node by a newer
+/// table, and along a route.
 pub const MAX_HOPS: u8 = 3;
-/// How often the entry node may choose itself for one packet: in the phases `FIRST`, `ENTRY`, `OPEN` and `DELEGATE`.
+/// How often the entry node may choose itself for one packet: in the phases `FIRST`, `ENTRY`, `OPEN` and
+/// `DELEGATE`.
 const MAX_LOCAL_VISITS: usize = 4;
 
 /// Initializes the state for a packet that comes straight from its client.
@@ -57,7 +62,8 @@ pub fn enter<N: Node>(node: &mut N) {
     node.state().action = Action::Miss;
 }
 
-/// Advances the state until the packet leaves this node. The state comes from [`enter`] or from the packet's header.
+/// Advances the state until the packet leaves this node. The state comes from [`enter`] or from the packet's
+/// header.
 #[inline(always)]
 pub fn decide<N: Node>(node: &mut N) {
     for _ in 0..MAX_LOCAL_VISITS {
@@ -116,8 +122,9 @@ fn find_displaced<N: Node>(node: &mut N) -> Action {
 
 /// Handles a flow that this node neither has nor has a route to.
 ///
-/// A flow opens only on the node that the entry node chose, except in the phase `DELEGATE`. So the entry node's search covers every
-/// node on which the flow may be, even while the nodes have different versions of the task list.
+/// A flow opens only on the node that the entry node chose, except in the phase `DELEGATE`. So the entry
+/// node's search covers every node on which the flow may be, even while the nodes have different versions of
+/// the task list.
 #[inline(always)]
 fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let phase = node.state().cursor.phase;
@@ -126,14 +133,16 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // A node does not know whether other entry nodes have avoided it, so only they can tell that the port is settled.
+        // A node does not know whether other entry nodes have avoided it, so only they can tell that the port
+        // is settled.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };
     if is_new && node.can_open() {
         return Action::Open;
     }
-    // The entry node's task list may be out of date. The later packets of a delegated flow must take the same path as its first.
+    // The entry node's task list may be out of date. The later packets of a delegated flow must take the same
+    // path as its first.
     let tries_own_row = phase == phase::DELEGATE || (is_first && !is_new);
     if tries_own_row && node.state().hop == 1 && !is_expected(node) && redirect_to_first(node) {
         return Action::Forward;

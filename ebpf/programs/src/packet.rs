@@ -1,23 +1,23 @@
-//! The interface for reading and changing a packet, with an implementation for tests. `bin/datapath/skb.rs` implements the interface
-//! for the kernel's packets.
+//! The interface for reading and changing a packet, with an implementation for tests. `bin/datapath/skb.rs`
+//! implements the interface for the kernel's packets.
 
 use skep_ebpf_common::Address;
 
 /// Offset of the IP header in an Ethernet frame without tags.
 pub const L3: usize = 14;
 
-/// A refused access: past the end, or by the kernel.
+/// The access was out of bounds, or the kernel refused it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Refused;
+pub struct AccessError;
 
 /// Access to a packet by helper calls. `Err` leaves the packet usable but perhaps half changed: drop it.
 pub trait Packet {
     /// Reads `N` bytes.
-    fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], Refused>;
+    fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError>;
     /// Writes `N` bytes, checksums untouched.
-    fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), Refused>;
+    fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), AccessError>;
     /// Updates an IP header checksum for a 32-bit word that changes.
-    fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), Refused>;
+    fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), AccessError>;
     /// Updates a TCP/UDP checksum for an address that changes. A UDP checksum of zero stays zero.
     fn replace_l4_address(
         &mut self,
@@ -25,33 +25,40 @@ pub trait Packet {
         from_be: u32,
         to_be: u32,
         udp: bool,
-    ) -> Result<(), Refused>;
-    /// Reads an IPv6 address to where it belongs.
-    fn load_long_address(&self, offset: usize, to: &mut Address) -> Result<(), Refused>;
-    /// Writes one, checksums untouched.
-    fn store_long_address(&mut self, offset: usize, address: &Address) -> Result<(), Refused>;
-    /// Updates a TCP/UDP/ICMPv6 checksum for an address of the packet's own IPv6 header that [`Packet::replace_long_address`] writes.
-    fn replace_l4_long_address(
+    ) -> Result<(), AccessError>;
+    /// Reads an IPv6 address into `to`.
+    fn load_ipv6_address(&self, offset: usize, to: &mut Address) -> Result<(), AccessError>;
+    /// Writes an IPv6 address without updating checksums.
+    fn store_ipv6_address(&mut self, offset: usize, address: &Address) -> Result<(), AccessError>;
+    /// Updates a TCP/UDP/ICMPv6 checksum for an address of the packet's own IPv6 header that
+    /// [`Packet::replace_ipv6_address`] writes.
+    fn replace_l4_ipv6_address(
         &mut self,
         field: usize,
         from: &Address,
         to: &Address,
         udp: bool,
-    ) -> Result<(), Refused>;
-    /// Writes an address into the packet's own IPv6 header. No header checksum makes up for the change there, so the kernel's sum
-    /// over the whole packet, if it has one, has to follow.
-    fn replace_long_address(&mut self, offset: usize, to: &Address) -> Result<(), Refused>;
+    ) -> Result<(), AccessError>;
+    /// Writes an address into the IPv6 header. Also updates `skb->csum`, because IPv6 has no header checksum
+    /// that offsets the change.
+    fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError>;
     /// Updates an ICMPv6 checksum for an address in the data that changes.
-    fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), Refused>;
+    fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), AccessError>;
     /// Updates a TCP/UDP/ICMP checksum for a 16-bit word of the data that changes.
-    fn replace_l4_word(&mut self, field: usize, from_be: u16, to_be: u16, udp: bool) -> Result<(), Refused>;
+    fn replace_l4_word(
+        &mut self,
+        field: usize,
+        from_be: u16,
+        to_be: u16,
+        udp: bool,
+    ) -> Result<(), AccessError>;
 }
 
 #[cfg(test)]
 pub mod memory {
     //! A packet in memory.
     extern crate std;
-    use super::{Packet, Refused};
+    use super::{AccessError, Packet};
     use crate::checksum::{replace16, replace32};
     use skep_ebpf_common::Address;
     use std::vec::Vec;
@@ -60,7 +67,12 @@ pub mod memory {
     pub struct MemoryPacket(pub Vec<u8>);
 
     impl MemoryPacket {
-        fn change(&mut self, field: usize, udp: bool, change: impl Fn(u16) -> u16) -> Result<(), Refused> {
+        fn change(
+            &mut self,
+            field: usize,
+            udp: bool,
+            change: impl Fn(u16) -> u16,
+        ) -> Result<(), AccessError> {
             let old = u16::from_be_bytes(self.load(field)?);
             if udp && old == 0 {
                 return Ok(());
@@ -74,20 +86,20 @@ pub mod memory {
     }
 
     impl Packet for MemoryPacket {
-        fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], Refused> {
-            let bytes = self.0.get(offset..offset + N).ok_or(Refused)?;
-            bytes.try_into().map_err(|_| Refused)
+        fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError> {
+            let bytes = self.0.get(offset..offset + N).ok_or(AccessError)?;
+            bytes.try_into().map_err(|_| AccessError)
         }
 
-        fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), Refused> {
+        fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), AccessError> {
             self.0
                 .get_mut(offset..offset + N)
-                .ok_or(Refused)?
+                .ok_or(AccessError)?
                 .copy_from_slice(bytes);
             Ok(())
         }
 
-        fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), Refused> {
+        fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), AccessError> {
             self.change(field, false, |old| {
                 replace32(old, u32::from_be(from_be), u32::from_be(to_be))
             })
@@ -99,19 +111,19 @@ pub mod memory {
             from_be: u32,
             to_be: u32,
             udp: bool,
-        ) -> Result<(), Refused> {
+        ) -> Result<(), AccessError> {
             self.change(field, udp, |old| {
                 replace32(old, u32::from_be(from_be), u32::from_be(to_be))
             })
         }
 
-        fn replace_l4_long_address(
+        fn replace_l4_ipv6_address(
             &mut self,
             field: usize,
             from: &Address,
             to: &Address,
             udp: bool,
-        ) -> Result<(), Refused> {
+        ) -> Result<(), AccessError> {
             self.change(field, udp, |old| {
                 let words = from.words_be.iter().zip(&to.words_be);
                 words.fold(old, |old, (from, to)| {
@@ -120,7 +132,7 @@ pub mod memory {
             })
         }
 
-        fn load_long_address(&self, offset: usize, to: &mut Address) -> Result<(), Refused> {
+        fn load_ipv6_address(&self, offset: usize, to: &mut Address) -> Result<(), AccessError> {
             let bytes: [[u8; 4]; 4] = [
                 self.load(offset)?,
                 self.load(offset + 4)?,
@@ -131,16 +143,16 @@ pub mod memory {
             Ok(())
         }
 
-        fn store_long_address(&mut self, offset: usize, address: &Address) -> Result<(), Refused> {
+        fn store_ipv6_address(&mut self, offset: usize, address: &Address) -> Result<(), AccessError> {
             self.store(offset, &address.to_bytes())
         }
 
-        fn replace_long_address(&mut self, offset: usize, to: &Address) -> Result<(), Refused> {
+        fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError> {
             self.store(offset, &to.to_bytes())
         }
 
-        fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), Refused> {
-            self.replace_l4_long_address(field, from, to, false)
+        fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), AccessError> {
+            self.replace_l4_ipv6_address(field, from, to, false)
         }
 
         fn replace_l4_word(
@@ -149,7 +161,7 @@ pub mod memory {
             from_be: u16,
             to_be: u16,
             udp: bool,
-        ) -> Result<(), Refused> {
+        ) -> Result<(), AccessError> {
             self.change(field, udp, |old| {
                 replace16(old, u16::from_be(from_be), u16::from_be(to_be))
             })

@@ -1,5 +1,6 @@
-//! Reads the headers of a packet: Ethernet, ARP, ports, TCP flags, and the packet that an ICMP error is about. The result type is in
-//! `headers.rs`. `family/ipv4.rs` and `family/ipv6.rs` parse IP headers and fragments.
+//! Reads the headers of a packet: Ethernet, ARP, ports, TCP flags, and the packet that an ICMP error is
+//! about. The result type is in `headers.rs`. `family/ipv4.rs` and `family/ipv6.rs` parse IP headers and
+//! fragments.
 
 use crate::family::Ip;
 use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, Headers, TCP, TCP_ACK, Tuple, UDP};
@@ -32,7 +33,7 @@ pub fn ip<A: Ip, P: Packet>(packet: &P) -> Option<Headers<A>> {
     Some(headers)
 }
 
-/// The same where there is little room to move things about.
+/// Like [`ip`], but writes in place to save stack.
 #[inline(always)]
 pub fn ip_into<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<()> {
     A::read(packet, headers)?;
@@ -77,16 +78,16 @@ fn transport<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<(
 #[inline(always)]
 fn embedded<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<()> {
     let start = headers.l4 as usize + 8;
-    let cause = A::cause(packet, start, &mut headers.tuple)?;
-    if cause.header == 0 {
+    let quoted_header = A::quoted_header(packet, start, &mut headers.tuple)?;
+    if quoted_header.header == 0 {
         return Some(());
     }
-    let b: [u8; 4] = packet.load(start + cause.header as usize).ok()?;
+    let b: [u8; 4] = packet.load(start + quoted_header.header as usize).ok()?;
     set_ports(&mut headers.tuple, [b[2], b[3], b[0], b[1]]);
-    headers.protocol = cause.protocol;
+    headers.protocol = quoted_header.protocol;
     headers.tcp_flags = TCP_ACK;
     headers.form = FORM_ERROR;
-    headers.embedded_header = cause.header;
+    headers.embedded_header = quoted_header.header;
     Some(())
 }
 

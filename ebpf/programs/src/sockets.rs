@@ -1,61 +1,61 @@
-//! The rules for sockets of a node's own processes: which connections go to a published port, and which ports cannot be bound. DNS
-//! resolvers keep their ports, and a listener keeps its port if it was listening before the port was published.
-//! `bin/datapath/sockets.rs` applies the rules.
+//! The rules for sockets of a node's own processes: which connections go to a published port, and which ports
+//! cannot be bound. DNS resolvers keep their ports, and a listener keeps its port if it was listening before
+//! the port was published. `bin/datapath/sockets.rs` applies the rules.
 
 use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressValue};
 
-/// The port of DNS: resolvers answer it on the loopback and on bridges, so only addresses that outside clients dial are taken
-/// where it is published.
+/// Local resolvers listen on loopback and on bridges. So a published DNS port is reserved only on the
+/// addresses that outside clients use.
 pub const DNS_PORT_BE: u16 = 53_u16.to_be();
 
-/// What is known about the node; answers are looked up only when asked for.
+/// Lazy look-ups of the node's state.
 pub trait Node {
-    /// What is known of an address of the node (the loopback's are in no table) or of the swarm.
+    /// Looks up a node address or an ingress address. Loopback addresses have no entry.
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue>;
-    /// What stands for the loopback in the node's own traffic.
+    /// The placeholder for loopback addresses.
     fn mesh_address(&mut self) -> u32;
-    /// Does the mesh answer this port on this address (as it is dialed inside the mesh)?
+    /// Whether the port is published on this placeholder address.
     fn is_published(&mut self, protocol: u16, address_be: u32, port_be: u16) -> bool;
-    /// Does a process of the node, other than the agent's guard, answer at this very address?
+    /// Whether a local process listens on this address and port. The agent's port reservations do not count.
     fn is_served(&mut self, protocol: u16, address: &Address, port_be: u16) -> bool;
 }
 
-/// The destination that leads to a published port, if the dialed one means one.
+/// Returns the translated destination if the socket dials a published port.
 #[inline(always)]
 pub fn destination<N: Node>(node: &mut N, protocol: u16, address: &Address, port_be: u16) -> Option<u32> {
-    let stand_in = meant(node, address)?;
-    if !node.is_published(protocol, stand_in, port_be) {
+    let placeholder = placeholder_for(node, address)?;
+    if !node.is_published(protocol, placeholder, port_be) {
         return None;
     }
-    // It was there before the port was published (a resolver on the loopback, a listener on ::1).
+    // An existing listener keeps its port, such as a resolver on loopback.
     if node.is_served(protocol, address, port_be) {
         return None;
     }
-    Some(stand_in)
+    Some(placeholder)
 }
 
 #[inline(always)]
-fn meant<N: Node>(node: &mut N, address: &Address) -> Option<u32> {
+fn placeholder_for<N: Node>(node: &mut N, address: &Address) -> Option<u32> {
     if is_loopback(address) {
         return Some(node.mesh_address());
     }
-    node.local(address).map(|local| local.stand_in_be)
+    node.local(address).map(|local| local.placeholder_be)
 }
 
-/// May nobody bind this? The address of an IPv6 socket counts if the socket takes IPv4 as well, or is the loopback's.
+/// Whether a bind must be refused because it conflicts with a published port.
 #[inline(always)]
 pub fn is_guarded<N: Node>(node: &mut N, protocol: u16, address: &Address, port_be: u16) -> bool {
     if port_be == 0 {
         return false;
     }
     let dns = port_be == DNS_PORT_BE;
-    let stand_in = match node.local(address) {
-        Some(local) if local.outside != 0 || !dns => local.stand_in_be,
+    let placeholder = match node.local(address) {
+        Some(local) if local.outside != 0 || !dns => local.placeholder_be,
         None if is_any(address) => node.mesh_address(),
         None if !dns && (is_loopback(address) || address.to_v4().is_some()) => node.mesh_address(),
         _ => return false,
     };
-    node.is_published(protocol, stand_in, port_be)
+    node.is_published(protocol, placeholder, port_be)
 }
 
 /// 127.0.0.0/8 or ::1.
@@ -77,17 +77,18 @@ fn is_zero_but_last(address: &Address) -> bool {
     address.words_be[0] == 0 && address.words_be[1] == 0 && address.words_be[2] == 0
 }
 
-/// Notes what was dialed. What answers names only the stand-in and the port, so the last destination that became them counts.
+/// Records the original destination. Replies carry only the placeholder and the port, so the latest
+/// destination for that pair wins.
 #[inline(always)]
-pub fn remember(value: &mut DialedValue, address: &Address, stand_in_be: u32, port_be: u16) {
+pub fn record_destination(value: &mut DialedValue, address: &Address, placeholder_be: u32, port_be: u16) {
     let new = Dialed {
         address: *address,
-        stand_in_be,
+        placeholder_be,
         port_be,
         used: 1,
     };
     for slot in &mut value.slots {
-        if is_of(slot, stand_in_be, port_be) {
+        if is_of(slot, placeholder_be, port_be) {
             slot.address = new.address;
             return;
         }
@@ -101,11 +102,11 @@ pub fn remember(value: &mut DialedValue, address: &Address, stand_in_be: u32, po
     }
 }
 
-/// The address that was dialed, of an answer from this one.
+/// The original destination for a reply from this placeholder and port.
 #[inline(always)]
-pub fn recall(value: &DialedValue, stand_in_be: u32, port_be: u16) -> Option<Address> {
+pub fn original_destination(value: &DialedValue, placeholder_be: u32, port_be: u16) -> Option<Address> {
     for slot in &value.slots {
-        if is_of(slot, stand_in_be, port_be) {
+        if is_of(slot, placeholder_be, port_be) {
             return Some(slot.address);
         }
     }
@@ -113,8 +114,8 @@ pub fn recall(value: &DialedValue, stand_in_be: u32, port_be: u16) -> Option<Add
 }
 
 #[inline(always)]
-fn is_of(slot: &Dialed, stand_in_be: u32, port_be: u16) -> bool {
-    slot.used != 0 && slot.port_be == port_be && slot.stand_in_be == stand_in_be
+fn is_of(slot: &Dialed, placeholder_be: u32, port_be: u16) -> bool {
+    slot.used != 0 && slot.port_be == port_be && slot.placeholder_be == placeholder_be
 }
 
 #[cfg(test)]

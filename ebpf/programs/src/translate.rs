@@ -1,24 +1,25 @@
-//! Rewrites addresses and ports (NAT) in a packet, or in the packet that an ICMP error quotes, and corrects the checksums.
+//! Rewrites addresses and ports (NAT) in a packet, or in the packet that an ICMP error quotes, and corrects
+//! the checksums.
 //!
-//! Checksums are only updated, never recomputed, because packets between veths have no checksum yet (CHECKSUM_PARTIAL), and large
-//! packets are segmented later.
+//! Checksums are only updated, never recomputed, because packets between veths have no checksum yet
+//! (CHECKSUM_PARTIAL), and large packets are segmented later.
 
 use crate::family::Ip;
 use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, Tuple, UDP};
-use crate::packet::{Packet, Refused};
+use crate::packet::{AccessError, Packet};
 
-/// Makes a packet that is of the flow `headers.tuple` one of the flow `to`, in the same direction.
+/// Rewrites the packet's tuple from `headers.tuple` to `to`.
 #[inline(always)]
 pub fn translate<A: Ip, P: Packet>(
     packet: &mut P,
     headers: &Headers<A>,
     to: &Tuple<A>,
-) -> Result<(), Refused> {
+) -> Result<(), AccessError> {
     if headers.form == FORM_ERROR {
         return translate_error(packet, headers, to);
     }
     let from = &headers.tuple;
-    // A later fragment has no transport header; its first one carries the change of the whole checksum.
+    // A later fragment has no transport header. The checksum is updated in the first fragment.
     let l4 = if headers.form == FORM_LATER_FRAGMENT {
         None
     } else {
@@ -59,17 +60,17 @@ fn checksum_field<A: Ip>(headers: &Headers<A>) -> Option<usize> {
     }
 }
 
-/// The embedded packet goes the other way, so its source is the flow's destination. The embedded transport checksum is left
-/// alone: it may be cut off, and nobody checks it.
+/// The embedded packet goes the other way, so its source is the flow's destination. The embedded transport
+/// checksum is left alone: it may be cut off, and nobody checks it.
 #[inline(always)]
 fn translate_error<A: Ip, P: Packet>(
     packet: &mut P,
     headers: &Headers<A>,
     to: &Tuple<A>,
-) -> Result<(), Refused> {
+) -> Result<(), AccessError> {
     let from = &headers.tuple;
     let icmp_checksum = headers.l4 as usize + 2;
-    // A router on the way may be the sender: its address is its own.
+    // Keep the source address if a router sent the error.
     if headers.source_be == from.source_be && from.source_be != to.source_be {
         if A::ICMP_COVERS_ADDRESSES {
             A::replace_sum(packet, icmp_checksum, &from.source_be, &to.source_be, false)?;
@@ -77,17 +78,19 @@ fn translate_error<A: Ip, P: Packet>(
         A::replace(packet, A::SOURCE, &from.source_be, &to.source_be)?;
     }
     let inner = headers.l4 as usize + 8;
-    let (was, is) = (&from.destination_be, &to.destination_be);
-    if was != is {
+    let old = &from.destination_be;
+    let new = &to.destination_be;
+    if old != new {
         if A::ICMP_COVERS_ADDRESSES {
-            A::replace_sum(packet, icmp_checksum, was, is, false)?;
+            A::replace_sum(packet, icmp_checksum, old, new, false)?;
         }
-        A::replace(packet, A::DESTINATION, was, is)?;
-        A::replace_quoted(packet, icmp_checksum, inner, A::SOURCE, was, is)?;
+        A::replace(packet, A::DESTINATION, old, new)?;
+        A::replace_quoted(packet, icmp_checksum, inner, A::SOURCE, old, new)?;
     }
-    let (was, is) = (&from.source_be, &to.source_be);
-    if was != is {
-        A::replace_quoted(packet, icmp_checksum, inner, A::DESTINATION, was, is)?;
+    let old = &from.source_be;
+    let new = &to.source_be;
+    if old != new {
+        A::replace_quoted(packet, icmp_checksum, inner, A::DESTINATION, old, new)?;
     }
     let ports = inner + headers.embedded_header as usize;
     if from.destination_port_be != to.destination_port_be {

@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
-use skep_ebpf_common::KNOCK;
+use skep_ebpf_common::ECHO_PAYLOAD;
 use skep_plumbing::chain;
 use tracing::debug;
 
@@ -36,10 +36,10 @@ impl EchoSocket {
     }
 
     pub fn send(&self, address: SocketAddr) {
-        let mut sent = self.socket.send_to(&KNOCK, address);
+        let mut sent = self.socket.send_to(&ECHO_PAYLOAD, address);
         if sent.is_err() {
             // The error may belong to an earlier echo packet, so retry once.
-            sent = self.socket.send_to(&KNOCK, address);
+            sent = self.socket.send_to(&ECHO_PAYLOAD, address);
         }
         if let Err(error) = sent {
             debug!(%address, error = %chain(&error), "knock at a silent peer");
@@ -49,10 +49,10 @@ impl EchoSocket {
     /// Returns the hosts that have replied since the last call.
     pub fn responders(&self) -> Vec<SocketAddr> {
         let mut responders = self.refused();
-        let mut payload = [0; KNOCK.len() + 1];
+        let mut payload = [0; ECHO_PAYLOAD.len() + 1];
         for _ in 0..BATCH {
             match self.socket.recv_from(&mut payload) {
-                Ok((length, from)) if payload[..length] == KNOCK => responders.push(from),
+                Ok((length, from)) if payload[..length] == ECHO_PAYLOAD => responders.push(from),
                 Ok((length, from)) => debug!(%from, length, "not the answer to a knock"),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // A refusal has just arrived. The next call reads it from the queue of errors.
@@ -124,7 +124,7 @@ mod tests {
         let node = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = node.local_addr().unwrap();
         echo_socket.send(address);
-        let mut echo = [0; KNOCK.len()];
+        let mut echo = [0; ECHO_PAYLOAD.len()];
         let (_, sender) = node.recv_from(&mut echo).unwrap();
         node.send_to(b"something else", sender).unwrap();
         node.send_to(&echo, sender).unwrap();

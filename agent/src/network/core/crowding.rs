@@ -1,5 +1,5 @@
 //! Decides when `skep status` warns that this node's connection table is nearly full, and defines the warning's texts.
-//! `ebpf/loader/src/core/room.rs` decides which connections are ended in a full table.
+//! `ebpf/loader/src/core/eviction.rs` decides which connections are ended in a full table.
 //!
 //! The texts contain no changing numbers, because the managers store a node's message each time it changes.
 

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_loader::{GwbridgeEntry, Protocol, STAND_INS, STAND_INS_PREFIX, Tables, published, stand_ins};
+use skep_ebpf_loader::{
+    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, Tables, placeholders, published,
+};
 
 use crate::network::core::bridges::first_alias;
 use crate::network::core::fixed::RESOLVER;
@@ -44,23 +46,23 @@ pub struct FirewallInputs<'a> {
     pub limits: String,
 }
 
-/// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `stand_in`.
+/// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `placeholder`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dedicated {
     pub address: Ipv4Addr,
-    pub stand_in: Ipv4Addr,
+    pub placeholder: Ipv4Addr,
     pub port: Port,
 }
 
 /// Lists the ports that are published on only one ingress address.
 pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
-    let stand_ins = stand_ins(&tables.ingress);
+    let placeholders = placeholders(&tables.ingress);
     let ports = tables.published.iter().filter_map(|entry| {
         if entry.flags & published::HOST != 0 {
             return None;
         }
         let address = entry.ingress_address?;
-        let stand_in = *stand_ins.get(&address)?;
+        let placeholder = *placeholders.get(&address)?;
         let IpAddr::V4(address) = address else { return None };
         let port = Port {
             protocol: entry.protocol,
@@ -68,7 +70,7 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
         };
         Some(Dedicated {
             address,
-            stand_in,
+            placeholder,
             port,
         })
     });
@@ -97,7 +99,7 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 ///   nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
-    let stand_ins = format!("{}/{STAND_INS_PREFIX}", Ipv4Addr::from(STAND_INS));
+    let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
     let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
     let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
     let gwbridge = inputs
@@ -150,7 +152,7 @@ table inet {TABLE} {{
 \tchain skep_inbound {{
 \t\t# Runs before Docker masquerades the subnets of its bridges.
 \t\ttype nat hook postrouting priority srcnat - 2; policy accept;
-\t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {stand_ins} }} snat ip to {node}
+\t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {placeholders} }} snat ip to {node}
 \t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
 \t\tiifgroup {group} oifgroup {group} snat ip to {node}
 {bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
@@ -231,14 +233,14 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
-        let key = (entry.address, entry.stand_in, entry.port.protocol);
+        let key = (entry.address, entry.placeholder, entry.port.protocol);
         numbers.entry(key).or_default().push(entry.port.number);
     }
     let mut rules = String::new();
-    for ((address, stand_in, protocol), numbers) in numbers {
+    for ((address, placeholder, protocol), numbers) in numbers {
         let (name, list) = (protocol_name(protocol), ranges(numbers).join(", "));
         rules.push_str(&format!(
-            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {stand_in}\n"
+            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {placeholder}\n"
         ));
     }
     let addresses: BTreeSet<Ipv4Addr> = inputs.dedicated.iter().map(|entry| entry.address).collect();
@@ -508,7 +510,7 @@ mod tests {
     #[test]
     fn a_dedicated_address_has_its_own_ports_only() {
         let address = Ipv4Addr::new(192, 0, 2, 50);
-        let stand_in = Ipv4Addr::new(169, 254, 2, 7);
+        let placeholder = Ipv4Addr::new(169, 254, 2, 7);
         let inputs = FirewallInputs {
             ports: &BTreeSet::from([Port {
                 protocol: Protocol::Tcp,
@@ -516,7 +518,7 @@ mod tests {
             }]),
             dedicated: vec![Dedicated {
                 address,
-                stand_in,
+                placeholder,
                 port: Port {
                     protocol: Protocol::Tcp,
                     number: 443,

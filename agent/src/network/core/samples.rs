@@ -25,7 +25,7 @@ const INGRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 /// The index of the loopback, which is the only interface that every host has.
 const LOOPBACK: u32 = 1;
 /// The target address of all NAT rules in the samples.
-const STAND_IN: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
+const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Returns the sample scripts for `nft -f`.
 pub fn scripts() -> [String; 5] {
@@ -84,7 +84,7 @@ fn host() -> String {
     let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 53)];
     let dedicated = Dedicated {
         address: INGRESS,
-        stand_in: STAND_IN,
+        placeholder: PLACEHOLDER,
         port: ports[0],
     };
     let container = container();
@@ -92,7 +92,7 @@ fn host() -> String {
         ifindex: LOOPBACK,
         mac: [0; 6],
         address: Ipv4Net::new_assert(NODE, 24),
-        aliases: [(container.address, STAND_IN)].into(),
+        aliases: [(container.address, PLACEHOLDER)].into(),
     };
     script(&FirewallInputs {
         ports: &BTreeSet::from(ports),
@@ -100,7 +100,7 @@ fn host() -> String {
         locals: vec![&container],
         gwbridge: Some(&gwbridge),
         open_bridges: BTreeSet::from([LOOPBACK]),
-        mesh_address: STAND_IN,
+        mesh_address: PLACEHOLDER,
         node_address: NODE,
         data_path_port: 4789,
         public_address: Some(INGRESS.into()),

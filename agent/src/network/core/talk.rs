@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_loader::Seen;
+use skep_ebpf_loader::FlowSample;
 use skep_swarm::core::ingress_ipv6::dual_stack;
 use skep_swarm::model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestamp, ip_of};
 
@@ -17,10 +17,10 @@ const MOST: usize = 8192;
 
 /// The packets and bytes since the last batch, by connection.
 #[derive(Debug, Default)]
-pub struct Sums(BTreeMap<Seen, (u64, u64)>);
+pub struct Sums(BTreeMap<FlowSample, (u64, u64)>);
 
 impl Sums {
-    pub fn add(&mut self, mut seen: Seen) {
+    pub fn add(&mut self, mut seen: FlowSample) {
         // Skips the ARP requests that containers send before they open a connection.
         if seen.ends.is_none() && seen.dropped.is_none() {
             return;
@@ -43,7 +43,7 @@ impl Sums {
         let names = Names::new(items, locals);
         let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
         let node = names.node(own);
-        let flow = |(seen, (packets, bytes)): (Seen, (u64, u64))| Flow {
+        let flow = |(seen, (packets, bytes)): (FlowSample, (u64, u64))| Flow {
             at,
             node: node.clone(),
             packets,
@@ -161,7 +161,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    fn flow(&self, seen: &Seen) -> Flow {
+    fn flow(&self, seen: &FlowSample) -> Flow {
         let (own, vni) = match self.interfaces.get(&seen.ifindex) {
             Some((address, vni)) => (Some(*address), *vni),
             None => (None, 0),
@@ -209,7 +209,7 @@ impl<'a> Names<'a> {
     fn receiver(
         &self,
         network: Option<&NetworkItem>,
-        seen: &Seen,
+        seen: &FlowSample,
         dialed: SocketAddr,
         is_client: bool,
     ) -> FlowEnd {

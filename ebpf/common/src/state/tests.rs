@@ -90,7 +90,8 @@ fn forged_packets_do_not_spoil_a_handshake() {
 
 #[test]
 fn a_flow_that_one_side_has_closed_lives_for_minutes() {
-    let (mut by_client, mut by_task) = (open(), open());
+    let mut by_client = open();
+    let mut by_task = open();
     client(&mut by_client, TCP_FIN | TCP_ACK, CLIENT.wrapping_add(500));
     task(&mut by_task, TCP_FIN | TCP_ACK, CLIENT);
     for flow in [&by_client, &by_task] {
@@ -100,8 +101,8 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
     client(&mut by_task, TCP_FIN | TCP_ACK, CLIENT);
     for flow in [&mut by_client, &mut by_task] {
         task(flow, TCP_ACK, CLIENT.wrapping_add(1));
-        assert_eq!((is_over(flow), lifetime_s(TCP, flow)), (true, 60));
-        assert!(still_hears(flow, TASK + 1));
+        assert_eq!((is_closed(flow), lifetime_s(TCP, flow)), (true, 60));
+        assert!(acknowledges_close(flow, TASK + 1));
     }
 }
 
@@ -109,13 +110,13 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
 fn an_unexpected_fin_counts_when_the_task_closes() {
     let mut wary = open();
     client(&mut wary, TCP_RST, 1 << 30);
-    for (mut flow, ahead) in [(open(), 4 * AHEAD), (wary, 100)] {
+    for (mut flow, ahead) in [(open(), 4 * MAX_AHEAD), (wary, 100)] {
         let end = CLIENT.wrapping_add(ahead);
         client(&mut flow, TCP_FIN | TCP_ACK, end);
         task(&mut flow, TCP_ACK, end.wrapping_add(1));
         assert_eq!(lifetime_s(TCP, &flow), DAY, "the FIN may be forged");
         task(&mut flow, TCP_FIN | TCP_ACK, end.wrapping_add(1));
-        assert!(is_over(&flow), "{ahead}");
+        assert!(is_closed(&flow), "{ahead}");
     }
 }
 
@@ -137,7 +138,7 @@ fn a_reset_with_the_expected_number_ends_a_flow_unless_the_task_goes_on() {
         sent = sent.wrapping_add(1400);
         let before = flow;
         task(&mut flow, TCP_ACK, sent);
-        assert_eq!(flow != before, is_news(&before, sent));
+        assert_eq!(flow != before, needs_update(&before, sent));
         writes += u32::from(flow != before);
         let mut reset = flow;
         client(&mut reset, TCP_RST, sent);
@@ -145,7 +146,7 @@ fn a_reset_with_the_expected_number_ends_a_flow_unless_the_task_goes_on() {
         task(&mut reset, TCP_ACK, sent);
         assert_eq!(lifetime_s(TCP, &reset), DAY);
     }
-    assert!(writes <= 10_000 * 1400 / STEP, "{writes}");
+    assert!(writes <= 10_000 * 1400 / SEQUENCE_STEP, "{writes}");
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn a_stranger_has_one_guess() {
 fn a_genuine_client_needs_no_number() {
     let mut flow = open();
     from_client(&mut flow, &segment(TCP_RST, 1 << 30, 0), true);
-    assert!(is_over(&flow));
+    assert!(is_closed(&flow));
 }
 
 #[test]
@@ -190,13 +191,13 @@ fn the_last_acknowledgement_is_told_from_another_connections() {
     ] {
         let flow = closed(closed_at);
         assert_eq!(
-            still_hears(&flow, acknowledged),
+            acknowledges_close(&flow, acknowledged),
             is_its,
             "{closed_at} {acknowledged}"
         );
     }
     assert!(
-        !still_hears(&value(SEEN, SEEN | RST), 1),
+        !acknowledges_close(&value(SEEN, SEEN | RST), 1),
         "the task closed nothing"
     );
 }

@@ -1,6 +1,6 @@
-//! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their tasks, ingress addresses.
-//! While a task drains after leaving its service, the maps still give it the service's VIP. Published ports are written by
-//! `datapath/publish.rs`.
+//! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their
+//! tasks, ingress addresses. While a task drains after leaving its service, the maps still give it the
+//! service's VIP. Published ports are written by `datapath/publish.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,16 +8,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
-    ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, NETWORK_ENCRYPTED,
-    NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NO_WAY, NetworkValue, NodeValue, OWN_DEDICATED,
-    OWN_INGRESS, OWN_MULTIHOMED, OwnAddressValue, RouterValue, SIDE_V6, SourceKey, SourceValue, UplinkValue,
+    ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED,
+    NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_INGRESS,
+    OWN_MULTIHOMED, OwnAddressValue, RouterValue, SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue,
 };
 
 use crate::core::uplinks::uplinks;
 use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, Tables};
 
-/// Calls a macro with all maps that are filled here: the name of the field and of the map, and the types of its keys and values.
-/// Each map stands before those whose entries lead to it.
+/// Calls a macro with the field name, map name, key type and value type of each map. A map comes before the
+/// maps that refer to it.
 macro_rules! content_maps {
     ($call:ident) => {
         $call! {
@@ -48,11 +48,12 @@ macro_rules! contents {
 }
 content_maps!(contents);
 
-/// `held`: endpoints as the map has them now. A task that left its service's list keeps its VIP as long as the endpoint
-/// and the VIP exist, so that the flows it drains are still translated back. `macs`: of the interfaces of ingress addresses.
+/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left
+/// its service keeps the VIP while both exist, so that replies of draining flows are still translated. `macs`
+/// has the MAC addresses of the interfaces of ingress addresses.
 pub fn contents(
     tables: &Tables,
-    held: &BTreeMap<EndpointKey, EndpointValue>,
+    actual: &BTreeMap<EndpointKey, EndpointValue>,
     macs: &BTreeMap<u32, [u8; 6]>,
 ) -> Contents {
     let mut contents = Contents::default();
@@ -64,7 +65,7 @@ pub fn contents(
         let tunnel_be = node.tunnel.last().map_or(0, |a| u32::from_ne_bytes(a.octets()));
         let mesh_be = match (tables.mesh_encrypted, tunnel_be) {
             (false, _) => 0,
-            (true, 0) => NO_WAY,
+            (true, 0) => UNREACHABLE_NODE,
             (true, tunnel_be) => tunnel_be,
         };
         let value = NodeValue {
@@ -84,9 +85,9 @@ pub fn contents(
     contents.networks = tables
         .networks
         .iter()
-        .map(|n| (n.vni | side(n.gateway), network(n)))
+        .map(|n| (n.vni | key_bit(n.gateway), network(n)))
         .collect();
-    add_endpoints(&mut contents, tables, held);
+    add_endpoints(&mut contents, tables, actual);
     contents.host_aliases = host_aliases(tables, &contents.networks);
     contents.routers = tables.routers.iter().map(router).collect();
     contents
@@ -126,8 +127,8 @@ fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// The holder of an ingress address has it on its interface: it stays the swarm's. Without a MAC address the interface is
-/// not there, and the node cannot hold.
+/// An ingress address overrides an equal uplink address, because the holder also has it on its interface. If
+/// the interface has no MAC address, it is missing, and the node cannot hold the address.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
         OWN_MULTIHOMED
@@ -158,7 +159,7 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
     own.chain(ingress).collect()
 }
 
-fn add_endpoints(contents: &mut Contents, tables: &Tables, held: &BTreeMap<EndpointKey, EndpointValue>) {
+fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) {
     let serving: BTreeMap<EndpointKey, Address> = tables
         .services
         .iter()
@@ -169,7 +170,7 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, held: &BTreeMap<Endpo
     let tails = mac_tails(tables);
     for entry in &tables.endpoints {
         let endpoint = key(entry.vni, entry.address);
-        let kept = held.get(&endpoint).map(|old| old.vip).filter(|vip| {
+        let kept = actual.get(&endpoint).map(|old| old.vip).filter(|vip| {
             vips.contains_key(&EndpointKey {
                 network: entry.vni,
                 address: *vip,
@@ -189,7 +190,8 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, held: &BTreeMap<Endpo
     }
     for service in &tables.services {
         let vip = address(service.vip);
-        // Sorted, so that the same set gives the same slots; a backend that is no endpoint yet cannot be reached.
+        // Sorting keeps the slots stable. A backend without an endpoint is skipped, because it is
+        // unreachable.
         let mut backends: Vec<(Address, u32)> = service
             .backends
             .iter()
@@ -228,9 +230,9 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, held: &BTreeMap<Endpo
     }
 }
 
-/// Stands for a network of which nothing is known: nobody is inside, and nothing leads out. The interface itself has to stay known, for
-/// by that others are kept off it.
-const NOWHERE: NetworkValue = NetworkValue {
+/// The entry for an unknown network. It contains no address and has no external connectivity. The interface
+/// still needs an entry, because that entry isolates it from other networks.
+const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
     subnet: Address { words_be: [0; 4] },
     mask: Address {
         words_be: [u32::MAX; 4],
@@ -240,9 +242,10 @@ const NOWHERE: NetworkValue = NetworkValue {
     flags: NETWORK_INTERNAL | NETWORK_ENCRYPTED,
 };
 
-/// Flag of an endpoint whose network is encrypted, or not known: then nothing comes in in clear text.
+/// Returns `ENDPOINT_ENCRYPTED` if the network is encrypted or unknown, so that plaintext is rejected by
+/// default.
 fn encrypted(contents: &Contents, vni: u32, address: IpAddr) -> u32 {
-    match contents.networks.get(&(vni | side(address))) {
+    match contents.networks.get(&(vni | key_bit(address))) {
         Some(network) if network.flags & NETWORK_ENCRYPTED == 0 => 0,
         _ => ENDPOINT_ENCRYPTED,
     }
@@ -281,12 +284,12 @@ fn add_endpoint(
     }
 }
 
-/// Where the records of an address' family stand.
-fn side(ip: IpAddr) -> u32 {
-    if ip.is_ipv4() { 0 } else { SIDE_V6 }
+/// The key bit for the address's family.
+fn key_bit(ip: IpAddr) -> u32 {
+    if ip.is_ipv4() { 0 } else { KEY_V6 }
 }
 
-/// By interface: the end of its container's MAC address, which follows from its IPv4 address.
+/// The last four bytes of each container's MAC address, by interface. They equal its IPv4 address.
 fn mac_tails(tables: &Tables) -> BTreeMap<u32, u32> {
     let local = tables
         .endpoints
@@ -295,7 +298,8 @@ fn mac_tails(tables: &Tables) -> BTreeMap<u32, u32> {
     local.collect()
 }
 
-/// Network and address in which each container of this node receives mesh flows, by its number and the address' family.
+/// The network and address at which each local container receives mesh flows, by container and address
+/// family.
 fn ingress_addresses(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
     let networks: Vec<u32> = tables
         .networks
@@ -309,7 +313,7 @@ fn ingress_addresses(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
         .filter_map(|e| e.local.map(|l| (l.container, e)));
     local
         .filter(|(_, e)| networks.contains(&e.vni))
-        .map(|(c, e)| ((c, side(e.address)), (e.vni, address(e.address))))
+        .map(|(c, e)| ((c, key_bit(e.address)), (e.vni, address(e.address))))
         .collect()
 }
 
@@ -320,21 +324,21 @@ fn add_interface(
     (vip, mac_tail): (Address, u32),
 ) {
     let Some(local) = entry.local else { return };
-    let side = side(entry.address);
-    let found = ingress.get(&(local.container, side));
+    let key_bit = key_bit(entry.address);
+    let found = ingress.get(&(local.container, key_bit));
     let (ingress_network, ingress) = found.copied().unwrap_or_default();
-    let site = contents.networks.get(&(entry.vni | side));
+    let network_config = contents.networks.get(&(entry.vni | key_bit));
     let value = InterfaceValue {
         container: local.container,
         network: entry.vni,
         address: address(entry.address),
         vip,
-        site: site.copied().unwrap_or(NOWHERE),
+        network_config: network_config.copied().unwrap_or(UNKNOWN_NETWORK),
         ingress_network,
         mac_tail,
         ingress,
     };
-    contents.interfaces.insert(local.ifindex | side, value);
+    contents.interfaces.insert(local.ifindex | key_bit, value);
 }
 
 fn network(entry: &NetworkEntry) -> NetworkValue {
@@ -367,7 +371,7 @@ pub fn address(ip: IpAddr) -> Address {
 
 fn mask(subnet: IpNet) -> Address {
     match (subnet, address(subnet.netmask())) {
-        // The mapped prefix belongs to the subnet as a whole.
+        // The mask also covers the prefix of IPv4-mapped addresses.
         (IpNet::V4(_), mask) => Address {
             words_be: [u32::MAX, u32::MAX, u32::MAX, mask.words_be[3]],
         },

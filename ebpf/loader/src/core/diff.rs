@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 
 /// Entries to write (missing or different) and keys to remove.
 pub fn diff<K: Ord + Copy, V: PartialEq + Copy>(
-    held: &BTreeMap<K, V>,
-    wanted: &BTreeMap<K, V>,
+    actual: &BTreeMap<K, V>,
+    desired: &BTreeMap<K, V>,
 ) -> (Vec<(K, V)>, Vec<K>) {
-    let written = wanted
+    let written = desired
         .iter()
-        .filter(|(k, v)| held.get(k) != Some(v))
+        .filter(|(k, v)| actual.get(k) != Some(v))
         .map(|(k, v)| (*k, *v))
         .collect();
-    let removed = held.keys().filter(|k| !wanted.contains_key(k)).copied().collect();
+    let removed = actual
+        .keys()
+        .filter(|k| !desired.contains_key(k))
+        .copied()
+        .collect();
     (written, removed)
 }
 
@@ -23,19 +27,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn applying_the_difference_gives_what_was_wanted(held: BTreeMap<u8, u8>, wanted: BTreeMap<u8, u8>) {
-            let (written, removed) = diff(&held, &wanted);
-            let mut result = held.clone();
+        fn applying_the_difference_gives_what_was_wanted(actual: BTreeMap<u8, u8>, desired: BTreeMap<u8, u8>) {
+            let (written, removed) = diff(&actual, &desired);
+            let mut result = actual.clone();
             result.extend(written);
             for key in removed {
                 result.remove(&key);
             }
-            prop_assert_eq!(result, wanted);
+            prop_assert_eq!(result, desired);
         }
 
         #[test]
-        fn nothing_differs_from_itself(held: BTreeMap<u8, u8>) {
-            let (written, removed) = diff(&held, &held);
+        fn nothing_differs_from_itself(actual: BTreeMap<u8, u8>) {
+            let (written, removed) = diff(&actual, &actual);
             prop_assert!(written.is_empty() && removed.is_empty());
         }
     }

@@ -1,6 +1,8 @@
-//! Keeps the recent versions of a port's task list, so that the eBPF programs can compute a flow's earlier rows.
+//! Keeps the recent versions of a port's task list, so that the eBPF programs can compute a flow's earlier
+//! rows.
 //!
-//! Each record is valid for a range of versions. When a task is removed or starts to drain, its record is retired instead of deleted.
+//! Each record is valid for a range of versions. When a task is removed or starts to drain, its record is
+//! retired instead of deleted.
 
 use std::time::Duration;
 
@@ -18,8 +20,9 @@ pub fn current(records: &[TaskValue]) -> &[TaskValue] {
     &records[..records.partition_point(|task| task.until == TaskValue::CURRENT)]
 }
 
-/// Returns the list in which `tasks` replace the current tasks of `old` from `version` on, or `None` if the tasks are the same.
-/// `tasks` must be sorted by hash. Records that were retired long before `now_s` are dropped.
+/// Returns the list in which `tasks` replace the current tasks of `old` from `version` on, or `None` if the
+/// tasks are the same. `tasks` must be sorted by hash. Records that were retired long before `now_s` are
+/// dropped.
 pub fn update(old: &[TaskValue], tasks: &[TaskValue], version: u32, now_s: u32) -> Option<Vec<TaskValue>> {
     let (before, retired) = old.split_at(current(old).len());
     if before.len() == tasks.len() && before.iter().zip(tasks).all(|(a, b)| is_same(a, b)) {

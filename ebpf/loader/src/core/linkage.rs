@@ -1,8 +1,10 @@
-//! Adapts the eBPF object to a kernel without type information of its own (BTF), such as the kernel of Raspberry Pi OS.
+//! Adapts the eBPF object to a kernel without type information of its own (BTF), such as the kernel of
+//! Raspberry Pi OS.
 //!
-//! The verifier checks a global function by its declared types. It needs the kernel's BTF to recognise the program's context among
-//! the parameters (`btf_get_prog_ctx_type` in `kernel/bpf/btf.c`). The verifier checks a static function at each call instead, which
-//! takes longer and needs no types. The format is described at <https://docs.kernel.org/bpf/btf.html>.
+//! The verifier checks a global function by its declared types. It needs the kernel's BTF to recognise the
+//! program's context among the parameters (`btf_get_prog_ctx_type` in `kernel/bpf/btf.c`). The verifier
+//! checks a static function at each call instead, which takes longer and needs no types. The format is
+//! described at <https://docs.kernel.org/bpf/btf.html>.
 
 use object::read::elf::ElfFile64;
 use object::{LittleEndian, Object, ObjectSection};
@@ -10,21 +12,22 @@ use object::{LittleEndian, Object, ObjectSection};
 const POINTER: u32 = 2;
 const FUNCTION: u32 = 12;
 /// Bytes at the start of each type: its name, its kind with a count, and a size or another type.
-const HEAD: usize = 12;
+const HEADER_LEN: usize = 12;
 
-/// Returns a copy of `object` in which each function that takes a pointer is static. `None`: the object's BTF cannot be read.
+/// Returns a copy of `object` in which each function that takes a pointer is static. `None`: the object's BTF
+/// cannot be read.
 pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
     let types = types(object)?;
     // The ids of types begin at 1.
-    let named_at = |place: usize| types.get(number(object, place)?.checked_sub(1)?).copied();
+    let type_at = |offset: usize| types.get(number(object, offset)?.checked_sub(1)?).copied();
     let mut changed = object.to_vec();
     for function in types.iter().filter(|found| found.kind == FUNCTION) {
-        let prototype = named_at(function.place + 8)?;
+        let prototype = type_at(function.offset + 8)?;
         let mut parameters =
-            (0..prototype.count).filter_map(|index| named_at(prototype.place + HEAD + 8 * index + 4));
+            (0..prototype.count).filter_map(|index| type_at(prototype.offset + HEADER_LEN + 8 * index + 4));
         if parameters.any(|parameter| parameter.kind == POINTER) {
             // A function's count is its linkage, and 0 means static.
-            changed.get_mut(function.place + 4..function.place + 6)?.fill(0);
+            changed.get_mut(function.offset + 4..function.offset + 6)?.fill(0);
         }
     }
     Some(changed)
@@ -33,7 +36,7 @@ pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
 #[derive(Clone, Copy)]
 struct Type {
     /// The offset in the object, in bytes.
-    place: usize,
+    offset: usize,
     kind: u32,
     count: usize,
 }
@@ -42,14 +45,15 @@ struct Type {
 fn types(object: &[u8]) -> Option<Vec<Type>> {
     let file = ElfFile64::<LittleEndian>::parse(object).ok()?;
     let section = usize::try_from(file.section_by_name(".BTF")?.file_range()?.0).ok()?;
-    let mut place = section + number(object, section + 4)? + number(object, section + 8)?;
-    let end = place + number(object, section + 12)?;
+    let mut offset = section + number(object, section + 4)? + number(object, section + 8)?;
+    let end = offset + number(object, section + 12)?;
     let mut types = Vec::new();
-    while place < end {
-        let info = number(object, place + 4)?;
-        let (kind, count) = (u32::try_from(info >> 24 & 0x1f).ok()?, info & 0xffff);
-        types.push(Type { place, kind, count });
-        place += HEAD + tail(kind, count)?;
+    while offset < end {
+        let info = number(object, offset + 4)?;
+        let kind = u32::try_from(info >> 24 & 0x1f).ok()?;
+        let count = info & 0xffff;
+        types.push(Type { offset, kind, count });
+        offset += HEADER_LEN + tail(kind, count)?;
     }
     Some(types)
 }
@@ -71,8 +75,8 @@ fn tail(kind: u32, count: usize) -> Option<usize> {
     }
 }
 
-fn number(object: &[u8], place: usize) -> Option<usize> {
-    let bytes = object.get(place..)?.first_chunk()?;
+fn number(object: &[u8], offset: usize) -> Option<usize> {
+    let bytes = object.get(offset..)?.first_chunk()?;
     usize::try_from(u32::from_le_bytes(*bytes)).ok()
 }
 
@@ -88,7 +92,7 @@ mod tests {
         let names = &btf[number(btf, 4).unwrap() + number(btf, 16).unwrap()..];
         let name = |function: &Type| {
             let name =
-                std::ffi::CStr::from_bytes_until_nul(&names[number(object, function.place).unwrap()..]);
+                std::ffi::CStr::from_bytes_until_nul(&names[number(object, function.offset).unwrap()..]);
             name.unwrap().to_str().unwrap()
         };
         let types = types(object).unwrap();

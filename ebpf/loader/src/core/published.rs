@@ -1,5 +1,5 @@
-//! Groups the published ports that share one list of tasks, and computes the map keys for each port. Skips a port if this version does
-//! not know its row algorithm, or if it has too many rows or tasks.
+//! Groups the published ports that share one list of tasks, and computes the map keys for each port. Skips a
+//! port if this version does not know its row algorithm, or if it has too many rows or tasks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,10 +11,10 @@ use skep_ebpf_common::{
 
 use crate::core::contents::address;
 use crate::core::rows::{self, Candidate};
-use crate::core::sockets::stand_ins;
+use crate::core::sockets::placeholders;
 use crate::tables::{PublishedEntry, Tables};
 
-/// Why a port is not published as it should be.
+/// Why a port could not be published as requested.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub enum Refused {
     #[error("row algorithm {0} is not known to this version")]
@@ -24,15 +24,15 @@ pub enum Refused {
     #[error("a service can have {} tasks at most", rows::MAX_TASKS)]
     TooManyTasks,
     #[error("no room is left in the table of ports")]
-    NoRoomForPort,
+    PortTableFull,
     #[error("no room is left in the table of tasks: {0} of the service's tasks get connections")]
-    NoRoomForTasks(usize),
+    TaskTableFull(usize),
 }
 
 /// A port with one of its keys.
 pub type Keyed<'a> = (PublishedKey, &'a PublishedEntry);
 
-/// All that a table of rows is made from. Rows name tasks by their order, so both address families can use one table.
+/// The inputs of a table of rows. Rows refer to tasks by index, so both address families can share one table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ranked {
     pub candidates: Vec<Candidate>,
@@ -59,7 +59,7 @@ pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<G
         let is_of_host = entry.flags & published::HOST != 0;
         of_host += u32::from(is_of_host);
         let checked = if is_of_host && of_host > MAX_PUBLISHED_BY_HOST {
-            Err(Refused::NoRoomForPort)
+            Err(Refused::PortTableFull)
         } else {
             check(entry)
         };
@@ -98,13 +98,13 @@ fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
     })
 }
 
-/// All ports by the keys under which clients of both address families find them.
+/// All ports with their map keys, for both address families.
 pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
-    let stand_ins = stand_ins(&tables.ingress);
+    let placeholders = placeholders(&tables.ingress);
     let v4 = tables
         .published
         .iter()
-        .flat_map(|entry| keyed_v4(entry, &stand_ins));
+        .flat_map(|entry| keyed_v4(entry, &placeholders));
     let v6 = tables.published_v6.iter().map(|entry| {
         let key = PublishedKey {
             address: entry.ingress_address.map_or_else(Address::default, address),
@@ -116,18 +116,19 @@ pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
     v4.chain(v6).collect()
 }
 
-/// Clients dial a port that names its address there; nodes' own sockets what stands for it.
+/// A port on a dedicated address has two keys: the address for outside clients, and its placeholder for the
+/// nodes' own sockets.
 fn keyed_v4<'a>(
     entry: &'a PublishedEntry,
-    stand_ins: &BTreeMap<IpAddr, Ipv4Addr>,
+    placeholders: &BTreeMap<IpAddr, Ipv4Addr>,
 ) -> impl Iterator<Item = Keyed<'a>> + use<'a> {
     let named = entry.ingress_address;
-    let stand_in = named.and_then(|named| stand_ins.get(&named));
+    let placeholder = named.and_then(|named| placeholders.get(&named));
     let addresses = [
         named.map_or(Some(Address::default()), |named| {
             named.is_ipv4().then(|| address(named))
         }),
-        stand_in.map(|stand_in| address(IpAddr::V4(*stand_in))),
+        placeholder.map(|placeholder| address(IpAddr::V4(*placeholder))),
     ];
     addresses.into_iter().flatten().map(move |address| {
         let key = PublishedKey {

@@ -1,18 +1,19 @@
-//! All published ports share large arrays, which hold their task lists and lookup tables. This file finds free space in these arrays.
+//! All published ports share large arrays, which hold their task lists and lookup tables. This file finds
+//! free space in these arrays.
 
 use std::collections::BTreeSet;
 
-/// The free parts of an array at the beginning of one sync. What the sync frees is used again by the next one at the earliest, because a
-/// packet in flight may still read it.
+/// The free ranges of an array at the start of a sync. Ranges that the sync frees are not reused before the
+/// next sync, because a packet in flight may still read them.
 #[derive(Debug)]
-pub struct Gaps {
+pub struct FreeList {
     /// Length and first slot.
     free: BTreeSet<(u32, u32)>,
 }
 
-impl Gaps {
-    /// What an array of this size has left beside these regions (first slot, number of slots).
-    pub fn beside(size: u32, in_use: &BTreeSet<(u32, u32)>) -> Self {
+impl FreeList {
+    /// The free ranges of an array of `size` slots. `in_use` has pairs of first slot and length.
+    pub fn excluding(size: u32, in_use: &BTreeSet<(u32, u32)>) -> Self {
         let mut free = BTreeSet::new();
         let mut at = 0;
         let in_use = in_use.iter().copied().filter(|(_, length)| *length > 0);
@@ -25,7 +26,8 @@ impl Gaps {
         Self { free }
     }
 
-    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so large gaps stay whole.
+    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so large gaps stay
+    /// whole.
     pub fn take(&mut self, length: u32) -> Option<u32> {
         if length == 0 {
             return Some(0);
@@ -48,7 +50,7 @@ mod tests {
         #[test]
         fn regions_never_overlap_and_every_gap_is_found(lengths in proptest::collection::vec(1_u32..20, 1..40), size in 20_u32..200) {
             let mut used = BTreeSet::new();
-            let mut gaps = Gaps::beside(size, &used);
+            let mut gaps = FreeList::excluding(size, &used);
             for length in lengths {
                 let is_free = |base: u32| base + length <= size && used.iter().all(|(b, l)| base + length <= *b || b + l <= base);
                 match gaps.take(length) {
@@ -59,24 +61,25 @@ mod tests {
                     None => {
                         prop_assert!(!(0..size).any(is_free));
                         used.pop_first();
-                        gaps = Gaps::beside(size, &used);
+                        gaps = FreeList::excluding(size, &used);
                     }
                 }
             }
         }
     }
 
-    /// Each update of a service moves its list. Many small lists must not end up scattered over the whole array.
+    /// Each update of a service moves its list. Many small lists must not end up scattered over the whole
+    /// array.
     #[test]
     fn updates_of_small_services_leave_room_for_a_large_one() {
         let mut used: Vec<(u32, u32)> = (0..100).map(|number| (number * 3, 3)).collect();
         for update in 0..2000_u32 {
             let length = 1 + update % 5;
-            let base = Gaps::beside(1200, &used.iter().copied().collect()).take(length);
+            let base = FreeList::excluding(1200, &used.iter().copied().collect()).take(length);
             used[(update * 37 % 100) as usize] = (base.unwrap(), length);
         }
         assert!(
-            Gaps::beside(1200, &used.into_iter().collect())
+            FreeList::excluding(1200, &used.into_iter().collect())
                 .take(600)
                 .is_some()
         );

@@ -1,4 +1,5 @@
-//! Decides which flows this node announces, to which nodes, and when a stored route expires. See `ebpf/common/src/flow_route.rs`.
+//! Decides which flows this node announces, to which nodes, and when a stored route expires. See
+//! `ebpf/common/src/flow_route.rs`.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,12 @@ use skep_ebpf_common::{
 
 use crate::core::rows::{self, Candidate};
 
-/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its routes for as long as
-/// searches visit it.
+/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
+/// routes for as long as searches visit it.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
-/// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on other nodes: a single
-/// forged packet can create such a flow.
+/// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on
+/// other nodes: a single forged packet can create such a flow.
 pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     let is_active = is_open(value) || value.forward & SUSTAINED != 0;
     (key.kind == FLOW_MESH && is_active).then_some(RouteKey {
@@ -33,8 +34,8 @@ pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     })
 }
 
-/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot announce while its agent is
-/// down, so its routes stay.
+/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot
+/// announce while its agent is down, so its routes stay.
 pub fn is_expired(route: &RouteValue, mark: u32, now_s: u32) -> bool {
     now_s > route.announced_s + ROUTE_TTL_S && mark != MARK_SILENT && now_s >= mark
 }
@@ -61,10 +62,11 @@ impl Service {
         }
     }
 
-    /// The announcements for a flow of the local task with the address `task`, each with its receiver. Empty unless the flow is displaced.
+    /// The announcements for a flow of the local task with the address `task`, each with its receiver. Empty
+    /// unless the flow is displaced.
     ///
-    /// The receivers are the nodes that a packet may reach first: those of the row that rank above this node. This node needs a route,
-    /// too, if the row does not name the task.
+    /// The receivers are the nodes that a packet may reach first: those of the row that rank above this node.
+    /// This node needs a route, too, if the row does not name the task.
     pub fn announcements(
         &mut self,
         port: &PublishedValue,

@@ -1,15 +1,16 @@
-//! Builds the table of a published port. Each client is hashed to a row. The row ranks the tasks, and the client gets the best one.
-//! Also limits the rows and tasks per port. `ebpf/common/src/ranking.rs` computes one row, and `ebpf/programs/src/mesh.rs` uses the
-//! row.
+//! Builds the table of a published port. Each client is hashed to a row. The row ranks the tasks, and the
+//! client gets the best one. Also limits the rows and tasks per port. `ebpf/common/src/ranking.rs` computes
+//! one row, and `ebpf/programs/src/mesh.rs` uses the row.
 //!
-//! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed task changes only the
-//! rows that it was in.
+//! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed
+//! task changes only the rows that it was in.
 
 pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;
 use skep_ebpf_common::{NO_TASK, Row};
 
-/// Version of the algorithm that ranks tasks. A different one needs a new number: nodes must agree on every row.
+/// Version of the algorithm that ranks tasks. A different one needs a new number: nodes must agree on every
+/// row.
 pub const ALGORITHM: u32 = 1;
 /// Bounds of `rows_log2`.
 pub const ROWS_LOG2: std::ops::RangeInclusive<u8> = 4..=14;

@@ -1,35 +1,36 @@
-//! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number of flows. Also sizes the
-//! buffer for `skep flows`.
+//! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number
+//! of flows. Also sizes the buffer for `skep flows`.
 
-/// Kernel memory per established flow that fits, its share of the half-open ones included. The kernel's own account
-/// (`memlock` of the maps) for 131,072 flows on Linux 6.18 is 30.0 MB, 9.0 MB of it before the first; the test
-/// `a_flow_costs_as_many_bytes_as_the_sizes_say` measures it on whatever kernel it runs.
+/// Kernel memory per slot of the established table, including its share of the half-open tables. For 131,072
+/// flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are preallocated. The test
+/// `a_flow_costs_as_many_bytes_as_the_sizes_say` checks this on the running kernel.
 pub const BYTES_PER_FLOW: u64 = 229;
-/// What a node of any size has room for.
-pub const LEAST_FLOWS: u32 = 131_072;
-const MOST_FLOWS: u32 = 1 << 23;
+/// The table size on the smallest nodes.
+pub const MIN_FLOWS: u32 = 131_072;
+const MAX_FLOWS: u32 = 1 << 23;
 /// The flow tables may have this part of a node's memory: 0.25 %.
 const SHARE: u64 = 400;
 
 /// Size of the table of established flows on a node with this many bytes of memory.
 pub fn max_flows(memory: u64) -> u32 {
     let fitting = u32::try_from(memory / SHARE / BYTES_PER_FLOW).unwrap_or(u32::MAX);
-    fitting.clamp(LEAST_FLOWS, MOST_FLOWS)
+    fitting.clamp(MIN_FLOWS, MAX_FLOWS)
 }
 
-/// Size of the table of half-open TCP flows to published ports beside it. The three other tables of half-open flows are half as large.
+/// Size of the table of half-open TCP flows to published ports. The three other tables of half-open flows are
+/// half as large.
 pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
-/// Size of the table of flow routes. A displaced flow has up to five routes, but only a service that grew a lot displaces most of its
-/// flows, and then many nodes share the routes.
+/// Size of the table of flow routes. A displaced flow has up to five routes, but only a service that grew a
+/// lot displaces most of its flows, and then many nodes share the routes.
 pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
-/// Memory for what the programs tell of packets between two reads (`skep flows`), in bytes. For each processor there is room for twice
-/// the first packets of a piece of time (`ebpf/programs/src/pace.rs`), and for those of some 100,000 others in a second.
+/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it holds the two bursts of a
+/// sampling window (`ebpf/programs/src/sampler.rs`), plus the samples of about 100,000 packets per second.
 pub fn samples(processors: usize) -> u32 {
     const EACH: u32 = 1 << 14;
     let all = u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(EACH);
@@ -42,12 +43,12 @@ mod tests {
 
     #[test]
     fn sizes_follow_memory() {
-        assert_eq!(max_flows(0), LEAST_FLOWS);
-        assert_eq!(max_flows(8 << 30), LEAST_FLOWS);
+        assert_eq!(max_flows(0), MIN_FLOWS);
+        assert_eq!(max_flows(8 << 30), MIN_FLOWS);
         let large = max_flows(64 << 30);
-        assert!(large > 3 * LEAST_FLOWS, "{large}");
+        assert!(large > 3 * MIN_FLOWS, "{large}");
         assert!(u64::from(large) * BYTES_PER_FLOW <= (64 << 30) / 400);
-        assert_eq!(max_flows(u64::MAX), MOST_FLOWS);
+        assert_eq!(max_flows(u64::MAX), MAX_FLOWS);
     }
 
     #[test]

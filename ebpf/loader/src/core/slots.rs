@@ -1,7 +1,9 @@
-//! Allocates space in the eBPF arrays for each service's task list and lookup table. Also decides which services get a table.
+//! Allocates space in the eBPF arrays for each service's task list and lookup table. Also decides which
+//! services get a table.
 //!
-//! All ports of a service share one list and one table. A table only saves time: without it, the programs compute each packet's row
-//! from the list, with the same result. That work grows with the number of tasks, so the services with the most tasks get the tables.
+//! All ports of a service share one list and one table. A table only saves time: without it, the programs
+//! compute each packet's row from the list, with the same result. That work grows with the number of tasks,
+//! so the services with the most tasks get the tables.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 
 use crate::core::published::{Group, Ranked};
-use crate::core::regions::Gaps;
+use crate::core::regions::FreeList;
 
 /// Rows that tables may take. The rest is for new tables, which are written beside the old ones.
 const ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
 
-/// What stands in the arrays, with its first slot.
+/// The lists and tables that are in the arrays, each with its first slot.
 #[derive(Debug, Default)]
 pub struct Written {
     lists: BTreeMap<Vec<TaskValue>, u32>,
@@ -44,42 +46,42 @@ pub enum Slot {
 #[derive(Debug)]
 pub struct Slots<'a> {
     pub written: Written,
-    tasks: Gaps,
-    rows: Gaps,
-    /// The tables that are worth their room.
+    tasks: FreeList,
+    rows: FreeList,
+    /// The tables that get space in `ROWS`.
     chosen: BTreeSet<&'a Ranked>,
 }
 
 impl<'a> Slots<'a> {
-    /// `held`: the ports in the kernel. What they lead to stays untouched. `groups`: what is wanted.
+    /// `actual` has the ports in the kernel, whose slots must not be reused. `groups` is the desired state.
     pub fn new<'b>(
         mut written: Written,
-        held: impl Iterator<Item = &'b PublishedValue> + Clone,
+        actual: impl Iterator<Item = &'b PublishedValue> + Clone,
         groups: &'a [Group<'_>],
     ) -> Self {
-        let lists: BTreeSet<(u32, u32)> = held
+        let lists: BTreeSet<(u32, u32)> = actual
             .clone()
             .map(|port| (port.tasks_base, port.records()))
             .collect();
-        let tables = held.filter(|port| port.rows_base != NO_ROWS);
+        let tables = actual.filter(|port| port.rows_base != NO_ROWS);
         let tables: BTreeSet<(u32, u32)> = tables.map(|port| (port.rows_base, port.rows_mask + 1)).collect();
-        let wanted: BTreeSet<&Vec<TaskValue>> = groups.iter().map(|group| &group.tasks).collect();
+        let desired: BTreeSet<&Vec<TaskValue>> = groups.iter().map(|group| &group.tasks).collect();
         written
             .lists
-            .retain(|list, base| wanted.contains(list) && lists.contains(&(*base, list.len() as u32)));
+            .retain(|list, base| desired.contains(list) && lists.contains(&(*base, list.len() as u32)));
         let chosen = choose(groups, &written);
         written
             .tables
             .retain(|table, base| chosen.contains(table) && tables.contains(&(*base, 1 << table.rows_log2)));
         Self {
             written,
-            tasks: Gaps::beside(MAX_TASKS, &lists),
-            rows: Gaps::beside(MAX_ROWS, &tables),
+            tasks: FreeList::excluding(MAX_TASKS, &lists),
+            rows: FreeList::excluding(MAX_ROWS, &tables),
             chosen,
         }
     }
 
-    /// `None`: there is no room.
+    /// Finds or allocates the slots for a list. Returns `None` if the array is full.
     pub fn list(&mut self, tasks: &[TaskValue]) -> Option<Slot> {
         if let Some(base) = self.written.lists.get(tasks) {
             return Some(Slot::Known(*base));
@@ -89,12 +91,12 @@ impl<'a> Slots<'a> {
         Some(Slot::New(base))
     }
 
-    /// The list at this slot is overwritten.
+    /// Forgets the list at `base`, which the caller will overwrite.
     pub fn forget_list(&mut self, base: u32) {
         self.written.lists.retain(|_, other| *other != base);
     }
 
-    /// `None`: the programs compute the rows.
+    /// Finds or allocates the slots for a table. `None` means that the programs compute the rows.
     pub fn table(&mut self, ranked: &Ranked) -> Option<Slot> {
         if let Some(base) = self.written.tables.get(ranked) {
             return Some(Slot::Known(*base));
@@ -106,7 +108,8 @@ impl<'a> Slots<'a> {
     }
 }
 
-/// The tables with the most tasks, and among equals those that are written. The row of a single task is computed as fast as it is read.
+/// Prefers the tables with the most tasks, and then those that are already written. A single task needs no
+/// table.
 fn choose<'a>(groups: &'a [Group<'_>], written: &Written) -> BTreeSet<&'a Ranked> {
     let all = groups.iter().map(|group| &group.ranked);
     let all: BTreeSet<&Ranked> = all.filter(|ranked| ranked.candidates.len() > 1).collect();

@@ -1,17 +1,18 @@
-//! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These are the node's addresses
-//! and all ingress addresses. `ebpf/programs/src/sockets.rs` decides which connections are redirected.
+//! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These
+//! are the node's addresses and all ingress addresses. `ebpf/programs/src/sockets.rs` decides which
+//! connections are redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_common::{Address, LocalAddressValue, STAND_INS, STAND_INS_COUNT, published};
+use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_COUNT, published};
 
 use crate::core::contents::address;
 use crate::tables::{IngressEntry, Tables};
 
-/// What stands for each dedicated ingress address in the traffic of nodes' own sockets. All nodes that know the same addresses say the same; another
-/// address changes what is there only if both want the same place.
-pub fn stand_ins(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
+/// Assigns a placeholder to each dedicated ingress address. Nodes with the same addresses compute the same
+/// result. A new address changes an existing placeholder only on a hash collision.
+pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let dedicated: BTreeSet<IpAddr> = ingress
         .iter()
         .filter(|entry| entry.dedicated)
@@ -21,25 +22,25 @@ pub fn stand_ins(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let mut found = BTreeMap::new();
     for address in dedicated {
         // Fibonacci hashing: neighbouring addresses are spread.
-        let home = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
-        let places = (0..STAND_INS_COUNT).map(|step| home.wrapping_add(step) % STAND_INS_COUNT);
-        // With all of them taken the address is reached by the wire alone, as another host's.
-        if let Some(place) = places.into_iter().find(|place| taken.insert(*place)) {
-            let stand_in = u32::from(Ipv4Addr::from(STAND_INS)) + place;
-            found.insert(address, Ipv4Addr::from(stand_in));
+        let hash = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
+        let slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
+        // If no placeholder is free, local sockets reach the address like that of any other host.
+        if let Some(slot) = slots.into_iter().find(|slot| taken.insert(*slot)) {
+            let placeholder = u32::from(Ipv4Addr::from(PLACEHOLDERS)) + slot;
+            found.insert(address, Ipv4Addr::from(placeholder));
         }
     }
     found
 }
 
-/// Every address of the node, whatever interface it is on, and the swarm's ingress addresses, whoever holds them now. IPv6
-/// addresses count only while the routing mesh accepts IPv6 clients.
+/// Lists the addresses of all the node's interfaces, and all ingress addresses. IPv6 addresses count only
+/// while the routing mesh accepts IPv6 clients.
 pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, LocalAddressValue> {
     let uplinks = tables.uplinks.iter().flat_map(|uplink| {
         let outside = u32::from(!uplink.is_secondary);
         uplink.addresses.iter().map(move |found| (found, outside))
     });
-    let stand_ins = stand_ins(&tables.ingress);
+    let placeholders = placeholders(&tables.ingress);
     let shared = tables.ingress.iter().map(|entry| (&entry.address, 1));
     let others = tables.other_addresses.iter().map(|other| (other, 0));
     let has_ipv6 = tables
@@ -51,9 +52,15 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
         .chain(shared)
         .filter(|(found, _)| found.is_ipv4() || has_ipv6)
         .map(|(found, outside)| {
-            let stand_in = stand_ins.get(found).unwrap_or(&mesh);
-            let stand_in_be = u32::from_ne_bytes(stand_in.octets());
-            (address(*found), LocalAddressValue { stand_in_be, outside })
+            let placeholder = placeholders.get(found).unwrap_or(&mesh);
+            let placeholder_be = u32::from_ne_bytes(placeholder.octets());
+            (
+                address(*found),
+                LocalAddressValue {
+                    placeholder_be,
+                    outside,
+                },
+            )
         })
         .collect()
 }
@@ -62,7 +69,7 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use skep_ebpf_common::is_stand_in;
+    use skep_ebpf_common::is_placeholder;
 
     use crate::tables::{IngressEntry, UplinkEntry};
 
@@ -87,25 +94,25 @@ mod tests {
             ..Tables::default()
         };
         let found = local_addresses(&tables, mesh);
-        let dedicated = stand_ins(&tables.ingress);
+        let dedicated = placeholders(&tables.ingress);
         assert_eq!(dedicated.keys().collect::<Vec<_>>(), [&ip(51)]);
         assert_eq!(
-            found[&address(ip(51))].stand_in_be.to_ne_bytes(),
+            found[&address(ip(51))].placeholder_be.to_ne_bytes(),
             dedicated[&ip(51)].octets()
         );
         let expected = [ip(1), ip(50), ip(52), IpAddr::from([172, 17, 0, 1])].map(address);
         assert_eq!(found.len(), expected.len() + 1);
         for address in expected {
-            assert_eq!(found[&address].stand_in_be.to_ne_bytes(), mesh.octets());
+            assert_eq!(found[&address].placeholder_be.to_ne_bytes(), mesh.octets());
             let bridge = address == expected[3];
             assert_eq!(found[&address].outside, u32::from(!bridge));
         }
     }
 
     proptest! {
-        /// No two share a stand-in, all are in the range, and the order of the entries means nothing.
+        /// No two share a placeholder, all are in the range, and the order of the entries means nothing.
         #[test]
-        fn stand_ins_are_told_apart(addresses in proptest::collection::btree_set(any::<u32>(), 0..600)) {
+        fn placeholders_are_distinct(addresses in proptest::collection::btree_set(any::<u32>(), 0..600)) {
             let entry = |address: &u32| IngressEntry {
                 address: IpAddr::V4(Ipv4Addr::from(*address)),
                 ifindex: 0,
@@ -113,12 +120,12 @@ mod tests {
             };
             let forward: Vec<IngressEntry> = addresses.iter().map(entry).collect();
             let backward: Vec<IngressEntry> = addresses.iter().rev().map(entry).collect();
-            let found = stand_ins(&forward);
-            prop_assert_eq!(&found, &stand_ins(&backward));
+            let found = placeholders(&forward);
+            prop_assert_eq!(&found, &placeholders(&backward));
             let distinct: BTreeSet<&Ipv4Addr> = found.values().collect();
-            prop_assert_eq!(distinct.len(), addresses.len().min(STAND_INS_COUNT as usize));
-            for stand_in in distinct {
-                prop_assert!(is_stand_in(u32::from_ne_bytes(stand_in.octets())));
+            prop_assert_eq!(distinct.len(), addresses.len().min(PLACEHOLDERS_COUNT as usize));
+            for placeholder in distinct {
+                prop_assert!(is_placeholder(u32::from_ne_bytes(placeholder.octets())));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Lists the interfaces that get the program `from_uplink`, and tells the program what kind of interface each is.
+//! Lists the interfaces that get the program `from_uplink`, and tells the program what kind of interface each
+//! is.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use skep_ebpf_common::{
 
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
-/// Returns the contents of `UPLINKS`. The interface of an ingress address counts as Ethernet unless an uplink describes it.
+/// Returns the contents of `UPLINKS`. The interface of an ingress address counts as Ethernet unless an uplink
+/// describes it.
 pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
     let ingress = tables.ingress.iter().filter(|entry| entry.ifindex != 0);
     let ingress = ingress.map(|entry| (entry.ifindex, UplinkValue::default()));

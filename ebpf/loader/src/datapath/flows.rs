@@ -1,6 +1,6 @@
-//! Maintains the flow tables. Removes closed and expired flows, and evicts flows from a full table. Also reports how full the tables
-//! are, and counts a task's open connections. `ebpf/common/src/state.rs` has the idle timeouts, `core/room.rs` chooses the flows to
-//! evict, and `io/flows.rs` reads the maps.
+//! Maintains the flow tables. Removes closed and expired flows, and evicts flows from a full table. Also
+//! reports how full the tables are, and counts a task's open connections. `ebpf/common/src/state.rs` has the
+//! idle timeouts, `core/eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -12,12 +12,12 @@ use skep_ebpf_common::{FLOW_MESH, FLOW_VIP, FlowKey, FlowValue};
 
 use super::{Datapath, DatapathError};
 use crate::core::contents::address;
-use crate::core::room::{self, Held};
+use crate::core::eviction::{self, Candidate};
 use crate::io::flows::{ESTABLISHED, FlowTable, HalfOpenTables, Pressure};
 use crate::tables::{FlowReport, FlowUsage, TableUsage};
 
-/// The flow tables, through handles of their own: reading a full one takes a while, and whoever does that (on a thread that
-/// may block) keeps nobody from the rest of the data plane.
+/// Separate handles to the flow tables. Reading a full table is slow, so it can run on a blocking thread
+/// without delaying [`Datapath::sync`].
 #[derive(Debug)]
 pub struct FlowTables {
     pub(super) established: FlowTable,
@@ -34,8 +34,8 @@ impl FlowTables {
         })
     }
 
-    /// Number of established flows towards a task's address that this node holds: mesh flows of its own tasks, and VIP
-    /// flows of its own clients to any task.
+    /// Counts this node's established flows to a task: mesh flows if the task is local, and the VIP flows of
+    /// local clients.
     ///
     /// # Errors
     /// When the flow table cannot be read.
@@ -53,19 +53,19 @@ impl FlowTables {
         Ok(count)
     }
 
-    /// Whether a flow found no room in the last few seconds. Then [`Self::collect`] should run soon: such a flow waits among the
-    /// half-open ones, where a flood can evict it.
+    /// Whether an insert into the established table failed recently. If so, [`Self::collect`] should run
+    /// soon, because the flow waits in a half-open table, where a flood can evict it.
     ///
     /// # Errors
     /// When the map cannot be read.
-    pub fn is_pressed(&self, now: Duration) -> Result<bool, DatapathError> {
-        const LATELY_S: u64 = 2;
+    pub fn is_under_pressure(&self, now: Duration) -> Result<bool, DatapathError> {
+        const RECENT_S: u64 = 2;
         let last_s = u64::from(self.pressure.last_s()?);
-        Ok(last_s != 0 && now.as_secs() <= last_s + LATELY_S)
+        Ok(last_s != 0 && now.as_secs() <= last_s + RECENT_S)
     }
 
-    /// Removes flows that are over or idle for too long, and makes room if the table of established flows is still full. `now` is
-    /// CLOCK_MONOTONIC, see [`Datapath::now`].
+    /// Removes expired flows, and evicts flows if the established table is still full. `now` is
+    /// [`Datapath::now`].
     ///
     /// # Errors
     /// When a flow table cannot be read or written.
@@ -78,7 +78,8 @@ impl FlowTables {
             expired,
             ..FlowReport::default()
         };
-        // A UDP flow moves with its client's next packet, or is a single question.
+        // Only TCP flows are promoted here. A UDP flow is promoted by its client's next packet, if there is
+        // one.
         let mut waiting = Vec::new();
         for table in &self.half_open.0 {
             let (left, expired) = expire(table, now_s, |key, value| {
@@ -89,8 +90,8 @@ impl FlowTables {
             report.half_open += left;
             report.expired += expired;
         }
-        if room::is_full(established as usize + waiting.len(), report.limit as usize) {
-            report.evicted = self.make_room(&waiting, now_s)?;
+        if eviction::is_full(established as usize + waiting.len(), report.limit as usize) {
+            report.evicted = self.evict(&waiting, now_s)?;
             report.established = established.saturating_sub(report.evicted);
         }
         waiting.sort_by_key(|key| key.kind != FLOW_VIP);
@@ -102,23 +103,23 @@ impl FlowTables {
         Ok(report)
     }
 
-    /// Returns how many flows gave way.
-    fn make_room(&self, waiting: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
-        let mut held = Vec::new();
+    /// Returns the number of evicted flows.
+    fn evict(&self, waiting: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
+        let mut candidates = Vec::new();
         self.established.walk(|key, value| {
-            let silent_s = now_s.saturating_sub(value.last_seen_s);
-            held.push(Held { key, silent_s });
+            let idle_s = now_s.saturating_sub(value.last_seen_s);
+            candidates.push(Candidate { key, idle_s });
         })?;
         let mut evicted = 0;
-        for flow in room::giving_way(held, waiting, self.established.limit() as usize) {
-            // An idle flow that has just woken up stays.
-            let is_silent = |value: &FlowValue| now_s.saturating_sub(value.last_seen_s) >= flow.silent_s / 2;
-            evicted += u64::from(self.established.remove_if(&flow.key, is_silent)?);
+        for flow in eviction::select_victims(candidates, waiting, self.established.limit() as usize) {
+            // Keep a flow that has become active since the scan.
+            let is_idle = |value: &FlowValue| now_s.saturating_sub(value.last_seen_s) >= flow.idle_s / 2;
+            evicted += u64::from(self.established.remove_if(&flow.key, is_idle)?);
         }
         Ok(evicted)
     }
 
-    /// How full the tables are, by counting.
+    /// Counts the entries of the tables.
     ///
     /// # Errors
     /// When a flow table cannot be read.
@@ -137,11 +138,12 @@ impl FlowTables {
     }
 }
 
-/// Removes the flows whose time is over, and shows the others to `stays`. Returns how many stay and how many went.
+/// Removes expired flows, and calls `on_live` for the others. Returns the numbers of remaining and removed
+/// flows.
 fn expire(
     table: &FlowTable,
     now_s: u32,
-    mut stays: impl FnMut(&FlowKey, &FlowValue),
+    mut on_live: impl FnMut(&FlowKey, &FlowValue),
 ) -> Result<(u64, u64), DatapathError> {
     let expired = |key: &FlowKey, value: &FlowValue| {
         now_s.saturating_sub(value.last_seen_s) > lifetime_s(key.protocol, value)
@@ -153,7 +155,7 @@ fn expire(
         if expired(&key, &value) {
             old.push(key);
         } else {
-            stays(&key, &value);
+            on_live(&key, &value);
         }
     })?;
     let mut removed = 0;
@@ -172,7 +174,7 @@ impl Datapath {
         FlowTables::open(&self.pins)
     }
 
-    /// Time as flows are stamped with it: CLOCK_MONOTONIC.
+    /// Reads CLOCK_MONOTONIC, the clock of the flows' timestamps.
     ///
     /// # Errors
     /// When the clock cannot be read.

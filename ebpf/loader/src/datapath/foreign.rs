@@ -1,5 +1,5 @@
-//! Reads the test packets that arrived with another node's source address. They show whether published ports can use mode `dsr` on
-//! this network. `agent/src/ingress/core/foreign.rs` evaluates them.
+//! Reads the test packets that arrived with another node's source address. They show whether published ports
+//! can use mode `dsr` on this network. `agent/src/ingress/core/foreign.rs` evaluates them.
 
 use aya::maps::{Map, MapData, MapError, Queue};
 use skep_ebpf_common::FOREIGN_LENGTH;
@@ -9,7 +9,7 @@ use crate::io::table::MapsError;
 
 const MAP: &str = "FOREIGN";
 
-/// Those that begin with [`skep_ebpf_common::FOREIGN_MAGIC`], in the order in which they came.
+/// The queue of received datagrams that begin with [`skep_ebpf_common::FOREIGN_MAGIC`].
 pub struct ForeignPackets(Queue<MapData, [u8; FOREIGN_LENGTH]>);
 
 impl std::fmt::Debug for ForeignPackets {
@@ -19,7 +19,7 @@ impl std::fmt::Debug for ForeignPackets {
 }
 
 impl Datapath {
-    /// A handle of its own to the pinned map of them.
+    /// Opens a separate handle to the queue of test packets.
     ///
     /// # Errors
     /// When the map cannot be opened.
@@ -32,7 +32,7 @@ impl Datapath {
 }
 
 impl ForeignPackets {
-    /// Takes the oldest one, from its IP header on; `None`: there is none.
+    /// Pops the oldest packet, which starts with its IP header.
     ///
     /// # Errors
     /// When the map cannot be read.

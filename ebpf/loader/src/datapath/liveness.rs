@@ -1,17 +1,16 @@
-//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node holds each ingress address. The
-//! probe thread writes these changes at once, without a full sync of the tables.
+//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node holds
+//! each ingress address. The probe thread writes these changes at once, without a full sync of the tables.
 
 use std::net::IpAddr;
 
 use aya::maps::{HashMap, MapData};
-use skep_ebpf_common::{Address, HolderValue, MARK_FADES_S, MARK_GONE, MARK_SILENT};
+use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S};
 
 use super::{Datapath, DatapathError};
 use crate::core::contents::address;
 use crate::io::table;
 
-/// Handles of its own to the pinned maps of marks and holders, to be used on whatever thread. What it wrote stays in the
-/// kernel when it is dropped.
+/// Separate handles to `MARKS` and `HOLDERS`, for use on any thread. The entries outlive this value.
 pub struct Liveness {
     marks: HashMap<MapData, u32, u32>,
     holders: HashMap<MapData, Address, HolderValue>,
@@ -24,7 +23,7 @@ impl std::fmt::Debug for Liveness {
 }
 
 impl Datapath {
-    /// Handles by which marks and holders are written while the data plane itself is busy.
+    /// Opens handles that can write marks and holders during a sync.
     ///
     /// # Errors
     /// When the pinned maps cannot be opened.
@@ -46,8 +45,8 @@ impl Datapath {
 }
 
 impl Liveness {
-    /// Look-ups skip the tasks of a node that is not alive, and its flows are refused. Marks outlive the agent: what
-    /// [`Liveness::marked`] says and no probe confirms is to be taken back.
+    /// Marks a node as dead or alive. Look-ups skip a dead node's tasks, and its flows are refused. Marks
+    /// outlive the agent, so the caller must clear those in [`Liveness::marked`] that no probe confirms.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -56,14 +55,14 @@ impl Liveness {
             return Ok(table::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
         }
         if self.marked()?.contains(&node) {
-            let faded_s = Datapath::now()?.as_secs() as u32 + MARK_FADES_S;
-            table::insert(&mut self.marks, "MARKS", node, faded_s)?;
+            let recovered_s = Datapath::now()?.as_secs() as u32 + RECOVERY_TIME_S;
+            table::insert(&mut self.marks, "MARKS", node, recovered_s)?;
         }
         Ok(())
     }
 
-    /// The agent of a node does not answer, but its kernel does: its tasks get new flows only if no other task can, and
-    /// their old flows go on.
+    /// Marks a node whose agent is down but whose kernel still forwards. Its tasks keep their flows, and get
+    /// new flows only as a last resort.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -85,9 +84,9 @@ impl Liveness {
         Ok(nodes.filter(is_marked).collect())
     }
 
-    /// `holder`: through whom replies of the address leave; `None`: nobody is known. `until_ns`: CLOCK_MONOTONIC until which
-    /// this node answers ARP for it, see [`Datapath::monotonic_ns`]; `None`: it does not. To be said again within
-    /// [`skep_ebpf_common::HOLDER_IS_OLD_S`]: later replies leave through the node that the client came in through.
+    /// Records the holder through which the address's replies leave, if it is known. This node answers ARP
+    /// for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat the call within
+    /// [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -99,7 +98,7 @@ impl Liveness {
     ) -> Result<(), DatapathError> {
         let value = HolderValue {
             node: holder.unwrap_or(0),
-            told_s: Datapath::now()?.as_secs() as u32,
+            updated_s: Datapath::now()?.as_secs() as u32,
             until_ns: until_ns.unwrap_or(0),
         };
         Ok(table::insert(
@@ -110,16 +109,16 @@ impl Liveness {
         )?)
     }
 
-    /// Like [`Self::hold`], while the network may still route the address to another node. Each reply leaves through the node that
-    /// received the client's last packet.
+    /// Like [`Self::hold`], while the network may still route the address to another node. Each reply leaves
+    /// through the node that received the client's last packet.
     ///
     /// # Errors
     /// When the map cannot be written.
     pub fn hold_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
-        // The programs ignore a holder whose `told_s` is old.
+        // The programs ignore a holder whose `updated_s` is old.
         let value = HolderValue {
             node: 0,
-            told_s: 0,
+            updated_s: 0,
             until_ns: until_ns.unwrap_or(0),
         };
         Ok(table::insert(
@@ -130,7 +129,7 @@ impl Liveness {
         )?)
     }
 
-    /// The address belongs to the swarm no more.
+    /// Removes the entry of a deleted ingress address.
     ///
     /// # Errors
     /// When the map cannot be written.

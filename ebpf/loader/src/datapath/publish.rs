@@ -1,6 +1,7 @@
-//! Writes published ports with their tasks and rows to the eBPF maps. Each new task list is written beside the old one, so that
-//! clients notice nothing. Reports each port that could not be written in the requested form. `core/rows.rs` decides which task a
-//! client gets, and `core/slots.rs` allocates the space in the arrays.
+//! Writes published ports with their tasks and rows to the eBPF maps. Each new task list is written beside
+//! the old one, so that clients notice nothing. Reports each port that could not be written in the requested
+//! form. `core/rows.rs` decides which task a client gets, and `core/slots.rs` allocates the space in the
+//! arrays.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::core::slots::{Slot, Slots};
 use crate::core::{history, rows};
 use crate::tables::{SyncReport, Tables};
 
-/// Where the ports of a group lead.
+/// The location of a group's rows and tasks in the arrays.
 #[derive(Debug, Clone, Copy)]
 struct Target {
     rows_base: u32,
@@ -26,13 +27,13 @@ struct Target {
 }
 
 impl Datapath {
-    /// A packet sees the old tasks of a port or the new ones.
+    /// Writes the published ports. A packet sees either the old or the new tasks of a port.
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
         // After an error nothing counts as written, and the next sync writes all anew.
         let written = std::mem::take(&mut self.written);
-        let mut slots = Slots::new(written, self.maps.published.held.values(), &groups);
+        let mut slots = Slots::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
             let target = match self.write_group(group, &mut slots)? {
                 Some(target) => target,
@@ -50,17 +51,18 @@ impl Datapath {
         Ok(())
     }
 
-    /// Merges each group's tasks with the list that its ports have now. The kernel keeps that list while the agent restarts.
+    /// Merges each group's tasks with the list that its ports have now. The kernel keeps that list while the
+    /// agent restarts.
     fn add_history(&self, groups: &mut [Group<'_>]) -> Result<(), DatapathError> {
         let now = Self::now()?;
         let lists = self.written.lists();
         for group in groups {
-            let held = group
+            let actual = group
                 .ports
                 .iter()
-                .filter_map(|(key, _)| self.maps.published.held.get(key));
-            let Some(port) = held.max_by_key(|port| port.version) else {
-                if self.before.is_some() {
+                .filter_map(|(key, _)| self.maps.published.actual.get(key));
+            let Some(port) = actual.max_by_key(|port| port.version) else {
+                if self.previous.is_some() {
                     // The port's history is in the maps of another layout, and may have a recent change.
                     group.version = history::next_version(0, now);
                 }
@@ -73,8 +75,8 @@ impl Datapath {
             let next = history::next_version(port.version, now);
             let new = history::update(&old, &group.tasks, next, now.as_secs() as u32);
             let changes_affinity = |(key, entry): &Keyed| {
-                let held = self.maps.published.held.get(key);
-                held.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
+                let actual = self.maps.published.actual.get(key);
+                actual.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
             };
             let is_changed = new.is_some() || group.ports.iter().any(changes_affinity);
             group.version = if is_changed { next } else { port.version };
@@ -83,7 +85,7 @@ impl Datapath {
         Ok(())
     }
 
-    /// Writes the list and the table, unless they are there. `None`: there is no room for the list.
+    /// Writes the list and the table, unless they exist. Returns `None` if the list does not fit.
     fn write_group(
         &mut self,
         group: &Group<'_>,
@@ -116,8 +118,8 @@ impl Datapath {
         }))
     }
 
-    /// The last resort, if a new list has no room beside the old one: as many tasks as the service had take their place. So the ports
-    /// never keep tasks that are gone.
+    /// Overwrites the old list in place, truncating the new list to its length. This is the last resort when
+    /// both lists do not fit. It ensures that no port keeps removed tasks.
     fn overwrite(
         &mut self,
         group: &Group<'_>,
@@ -132,7 +134,7 @@ impl Datapath {
         slots.forget_list(tasks_base);
         self.maps.write_tasks(tasks_base, &tasks)?;
         if tasks.len() < group.ranked.candidates.len() {
-            let why = Refused::NoRoomForTasks(tasks.len()).to_string();
+            let why = Refused::TaskTableFull(tasks.len()).to_string();
             let ports = group.ports.iter();
             let ports = ports.map(|(_, entry)| (entry.published_port, why.clone()));
             report.refused.extend(ports);
@@ -146,13 +148,13 @@ impl Datapath {
         })
     }
 
-    /// First slot and length of the list that the group's ports lead to now, if no other port does.
+    /// The first slot and length of the group's current list, unless another port shares the list.
     fn own_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
-        let held = &self.maps.published.held;
+        let actual = &self.maps.published.actual;
         let own: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();
         let list = |port: &PublishedValue| (port.tasks_base, port.records());
-        let found = own.iter().find_map(|key| held.get(*key)).map(list)?;
-        let mut users = held.iter().filter(|(_, port)| list(port) == found);
+        let found = own.iter().find_map(|key| actual.get(*key)).map(list)?;
+        let mut users = actual.iter().filter(|(_, port)| list(port) == found);
         users.all(|(key, _)| own.contains(key)).then_some(found)
     }
 
@@ -163,10 +165,10 @@ impl Datapath {
         allowed: u32,
         report: &mut SyncReport,
     ) -> Result<(), DatapathError> {
-        let held = &self.maps.published.held;
-        let old = held.get(&key).copied();
-        if old.is_none() && held.len() >= MAX_PUBLISHED as usize {
-            let why = Refused::NoRoomForPort.to_string();
+        let actual = &self.maps.published.actual;
+        let old = actual.get(&key).copied();
+        if old.is_none() && actual.len() >= MAX_PUBLISHED as usize {
+            let why = Refused::PortTableFull.to_string();
             report.refused.push((entry.published_port, why));
             return Ok(());
         }
@@ -201,13 +203,13 @@ impl Datapath {
     }
 
     pub(super) fn withdraw(&mut self, tables: &Tables) -> Result<usize, DatapathError> {
-        let wanted: BTreeSet<PublishedKey> = keyed(tables).into_iter().map(|(key, _)| key).collect();
-        let held = self.maps.published.held.keys();
-        let gone: Vec<PublishedKey> = held.filter(|key| !wanted.contains(key)).copied().collect();
+        let desired: BTreeSet<PublishedKey> = keyed(tables).into_iter().map(|(key, _)| key).collect();
+        let actual = self.maps.published.actual.keys();
+        let gone: Vec<PublishedKey> = actual.filter(|key| !desired.contains(key)).copied().collect();
         for key in &gone {
             self.maps.published.remove(key)?;
         }
-        let published = self.maps.published.held.values();
+        let published = self.maps.published.actual.values();
         let used: BTreeSet<u32> = published.map(|port| port.allowed).collect();
         self.maps.allowed.prune(&used)?;
         Ok(gone.len())

@@ -18,7 +18,8 @@ use crate::io::raw_map::{RawMap, bytes, from_bytes};
 const BURST: usize = 64;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Maintains the flow routes through its own map handles, so that it can run beside [`Datapath::sync`]. All methods block.
+/// Maintains the flow routes through its own map handles, so that it can run beside [`Datapath::sync`]. All
+/// methods block.
 #[derive(Debug)]
 pub struct FlowRoutes {
     node: u32,
@@ -56,10 +57,12 @@ impl Datapath {
 }
 
 impl FlowRoutes {
-    /// The max time between two calls of [`Self::announce`]. Announcements are not acknowledged, so they must be repeated.
+    /// The max time between two calls of [`Self::announce`]. Announcements are not acknowledged, so they must
+    /// be repeated.
     pub const INTERVAL: Duration = Duration::from_secs(10);
 
-    /// Announces all displaced flows, and returns the number of announcements. Call it soon after a sync that has changed a port.
+    /// Announces all displaced flows, and returns the number of announcements. Call it soon after a sync that
+    /// has changed a port.
     ///
     /// # Errors
     /// When a map cannot be read, or a frame cannot be sent. The other frames are still sent.
@@ -107,7 +110,8 @@ impl FlowRoutes {
         Ok(flows)
     }
 
-    /// Adds the announcements for the flows of one port to `by_node`. `services` caches the task lists by their first slot.
+    /// Adds the announcements for the flows of one port to `by_node`. `services` caches the task lists by
+    /// their first slot.
     fn plan(
         &self,
         flows: &[(RouteKey, Address)],

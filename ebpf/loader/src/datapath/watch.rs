@@ -1,5 +1,6 @@
-//! Reports who talks to whom on this node while `skep flows` runs: loads the programs that report packets, reads their reports, and
-//! removes the programs again. See `ebpf/programs/src/bin/datapath/watch.rs` for which packets are reported.
+//! Reports who talks to whom on this node while `skep flows` runs: loads the programs that report packets,
+//! reads their reports, and removes the programs again. See `ebpf/programs/src/bin/datapath/watch.rs` for
+//! which packets are reported.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -14,39 +15,41 @@ use crate::io::object;
 use crate::io::raw_map::from_bytes;
 use crate::io::table::{MapsError, is_absent};
 
-const PLACES: &str = "WATCH";
+const WATCH: &str = "WATCH";
 const SAMPLES: &str = "SAMPLES";
 const PIECE: &str = "PIECE";
 
-/// Packets that were alike: of one connection, in one direction.
+/// A sample of one connection's packets in one direction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Seen {
-    /// As they arrived. `None`: they were dropped before anybody read their headers.
+pub struct FlowSample {
+    /// Source and destination before translation. `None` if the packet was dropped before its headers were
+    /// parsed.
     pub ends: Option<(SocketAddr, SocketAddr)>,
     /// The task that was chosen for a virtual IP or a published port.
     pub task: Option<SocketAddr>,
     /// VNI; 0: not known.
     pub network: u32,
-    /// Interface on which they came.
+    /// The receiving interface.
     pub ifindex: u32,
-    /// Of packets to a published port: index of the node that the client dialed.
+    /// The index of the entry node, if the packets are for a published port.
     pub entry: u32,
     /// Number of the IP protocol.
     pub protocol: u8,
     pub dropped: Option<DropReason>,
-    /// With them, the sender refused connections, because nobody listens on its port.
+    /// Whether the packets are TCP resets that mean "connection refused".
     pub refuses: bool,
     pub packets: u64,
     pub bytes: u64,
 }
 
-/// While it lives, the programs tell about packets.
+/// Keeps packet sampling enabled until it is dropped.
 pub struct Watch {
-    places: ProgramArray<MapData>,
+    programs: ProgramArray<MapData>,
     samples: RingBuf<MapData>,
-    /// The programs tell of the first packets of each piece of time. It is over when they are read.
-    piece: Array<MapData, u32>,
-    life: Weak<()>,
+    /// The number of the sampling window. Each read starts a new window, whose first packets are all
+    /// reported.
+    window: Array<MapData, u32>,
+    alive_token: Weak<()>,
 }
 
 impl std::fmt::Debug for Watch {
@@ -56,37 +59,38 @@ impl std::fmt::Debug for Watch {
 }
 
 impl Datapath {
-    /// Begins to watch. Only one can do so at a time: a second one would take the packets from the first.
+    /// Starts sampling. Only one watch may exist at a time, because all watches would consume the same ring
+    /// buffer.
     ///
     /// # Errors
     /// When the kernel refuses the programs.
     pub fn watch(&mut self) -> Result<Watch, DatapathError> {
-        let places = own_handle(&self.object, PLACES)?.try_into();
-        let mut places: ProgramArray<MapData> = places.map_err(|source| open(PLACES, source))?;
-        let samples = own_handle(&self.object, SAMPLES)?.try_into();
+        let programs = duplicate_handle(&self.object, WATCH)?.try_into();
+        let mut programs: ProgramArray<MapData> = programs.map_err(|source| open(WATCH, source))?;
+        let samples = duplicate_handle(&self.object, SAMPLES)?.try_into();
         let mut samples: RingBuf<MapData> = samples.map_err(|source| open(SAMPLES, source))?;
-        // What nobody read before the last watch ended.
+        // Discard the unread samples of the previous watch.
         while samples.next().is_some() {}
-        let piece = own_handle(&self.object, PIECE)?.try_into();
-        let piece = piece.map_err(|source| open(PIECE, source))?;
-        object::put_in(&mut self.object, "watch", WATCH_V4, &mut places)?;
+        let window = duplicate_handle(&self.object, PIECE)?.try_into();
+        let window = window.map_err(|source| open(PIECE, source))?;
+        object::load_into_slot(&mut self.object, "watch", WATCH_V4, &mut programs)?;
         let watch = Watch {
-            places,
+            programs,
             samples,
-            piece,
-            life: Arc::downgrade(&self.life),
+            window,
+            alive_token: Arc::downgrade(&self.alive_token),
         };
-        // From here on, an error ends what has begun.
-        let mut places = own_handle(&self.object, PLACES)?
+        // From here on, an error drops `watch`, which stops the sampling.
+        let mut programs = duplicate_handle(&self.object, WATCH)?
             .try_into()
-            .map_err(|source| open(PLACES, source))?;
-        object::put_in(&mut self.object, "watch_v6", WATCH_V6, &mut places)?;
+            .map_err(|source| open(WATCH, source))?;
+        object::load_into_slot(&mut self.object, "watch_v6", WATCH_V6, &mut programs)?;
         Ok(watch)
     }
 }
 
-/// Another way to a map, which is closed with the watch.
-fn own_handle(object: &Ebpf, name: &'static str) -> Result<Map, DatapathError> {
+/// Opens another handle to a map, for the watch to own.
+fn duplicate_handle(object: &Ebpf, name: &'static str) -> Result<Map, DatapathError> {
     let map = object.map(name).ok_or(MapsError::Missing(name))?;
     let again = |data: &MapData| {
         let found = data.info().and_then(|info| MapData::from_id(info.id()));
@@ -105,22 +109,23 @@ fn open(map: &'static str, source: MapError) -> DatapathError {
 }
 
 impl Watch {
-    /// The data plane was closed or opened again. Drop this watch first, then begin another: both may use the same programs.
+    /// Whether the data plane was closed or reopened. Drop this watch before starting another, because both
+    /// may use the same program slots.
     pub fn is_over(&self) -> bool {
-        self.life.strong_count() == 0
+        self.alive_token.strong_count() == 0
     }
 
-    /// Gives everything that was said since the last time to `each`.
+    /// Calls `each` for every sample since the last read.
     ///
     /// # Errors
-    /// When the kernel refuses to begin the next piece of time: then the programs tell of fewer packets.
-    pub fn read(&mut self, mut each: impl FnMut(Seen)) -> Result<(), DatapathError> {
-        let piece = self.piece.get(&0, 0);
-        let piece = piece.map_err(|source| MapsError::Read { map: PIECE, source })?;
-        let begun = self.piece.set(0, piece.wrapping_add(1), 0);
+    /// When the next sampling window cannot be started. The programs then report fewer packets.
+    pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
+        let window = self.window.get(&0, 0);
+        let window = window.map_err(|source| MapsError::Read { map: PIECE, source })?;
+        let begun = self.window.set(0, window.wrapping_add(1), 0);
         begun.map_err(|source| MapsError::Write { map: PIECE, source })?;
-        while let Some(said) = self.samples.next() {
-            each(seen(&from_bytes(&said)));
+        while let Some(record) = self.samples.next() {
+            each(decode(&from_bytes(&record)));
         }
         Ok(())
     }
@@ -128,8 +133,8 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        for place in [WATCH_V4, WATCH_V6] {
-            match self.places.clear_index(&place) {
+        for slot in [WATCH_V4, WATCH_V6] {
+            match self.programs.clear_index(&slot) {
                 Ok(()) => {}
                 Err(error) if is_absent(&error) => {}
                 Err(error) => tracing::warn!(error = %chain(&error), "the programs go on telling of packets"),
@@ -138,10 +143,10 @@ impl Drop for Watch {
     }
 }
 
-fn seen(sample: &Sample) -> Seen {
+fn decode(sample: &Sample) -> FlowSample {
     let end = |address: Address, port_be: u16| SocketAddr::new(ip(address), u16::from_be(port_be));
     let has = |address: Address| (!address.is_none()).then_some(address);
-    Seen {
+    FlowSample {
         ends: has(sample.source).map(|source| {
             let destination = end(sample.destination, sample.destination_port_be);
             (end(source, sample.source_port_be), destination)

@@ -1,5 +1,5 @@
-//! Stores which clients may connect to published ports, as numbered sets of networks in an eBPF map. Equal sets are stored once. The
-//! map's capacity is set in `ebpf/programs/src/bin/datapath/maps.rs`.
+//! Stores which clients may connect to published ports, as numbered sets of networks in an eBPF map. Equal
+//! sets are stored once. The map's capacity is set in `ebpf/programs/src/bin/datapath/maps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use aya::Ebpf;
 use aya::maps::MapData;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use ipnet::IpNet;
-use skep_ebpf_common::{AllowedKey, SIDE_V6};
+use skep_ebpf_common::{AllowedKey, KEY_V6};
 
 use crate::core::contents::address;
 use crate::io::table::{MapsError, is_absent, open};
@@ -16,16 +16,16 @@ use crate::io::table::{MapsError, is_absent, open};
 const NAME: &str = "ALLOWED";
 /// Bits of a key before the address.
 const SET_BITS: u32 = 32;
-/// The same before an IPv4 address, which stands at the end of a mapped one.
+/// Bits of a key before the IPv4 part of a mapped address.
 const MAPPED_BITS: u32 = SET_BITS + 96;
 
-/// What an entry is found by: its length in bits, and the key.
+/// A prefix length in bits, and the key.
 type Prefix = (u32, AllowedKey);
 
 pub struct AllowedSets {
     map: LpmTrie<MapData, AllowedKey, u32>,
     /// By number of the set.
-    held: BTreeMap<u32, BTreeSet<Prefix>>,
+    actual: BTreeMap<u32, BTreeSet<Prefix>>,
     /// The number of each set, by the entries that it would have as set 0.
     numbers: BTreeMap<BTreeSet<Prefix>, u32>,
 }
@@ -33,23 +33,24 @@ pub struct AllowedSets {
 impl AllowedSets {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
         let map: LpmTrie<MapData, AllowedKey, u32> = open(object, NAME)?;
-        let mut held: BTreeMap<u32, BTreeSet<Prefix>> = BTreeMap::new();
+        let mut actual: BTreeMap<u32, BTreeSet<Prefix>> = BTreeMap::new();
         for key in map.keys() {
             let key = key.map_err(|source| MapsError::Read { map: NAME, source })?;
             let prefix = (key.prefix_len(), key.data());
-            held.entry(prefix.1.set & !SIDE_V6).or_default().insert(prefix);
+            actual.entry(prefix.1.set & !KEY_V6).or_default().insert(prefix);
         }
         let unnumbered = |(length, key): &Prefix| {
-            let set = key.set & SIDE_V6;
+            let set = key.set & KEY_V6;
             (*length, AllowedKey { set, ..*key })
         };
-        let numbers = held.iter();
+        let numbers = actual.iter();
         let numbers = numbers.map(|(number, set)| (set.iter().map(unnumbered).collect(), *number));
         let numbers = numbers.collect();
-        Ok(Self { map, held, numbers })
+        Ok(Self { map, actual, numbers })
     }
 
-    /// The number of the set of these networks, which is written if it is not there; 0 for none at all.
+    /// Returns the number of the set with these networks, and writes the set if it is new. Returns 0 for an
+    /// empty list.
     pub fn number(&mut self, networks: &[IpNet]) -> Result<u32, MapsError> {
         if networks.is_empty() {
             return Ok(0);
@@ -58,17 +59,17 @@ impl AllowedSets {
         if let Some(number) = self.numbers.get(&contents) {
             return Ok(*number);
         }
-        let last = self.held.keys().next_back().copied().unwrap_or(0);
-        let mut numbers = (last + 1..SIDE_V6).chain(1..last);
+        let last = self.actual.keys().next_back().copied().unwrap_or(0);
+        let mut numbers = (last + 1..KEY_V6).chain(1..last);
         let number = numbers
-            .find(|number| !self.held.contains_key(number))
+            .find(|number| !self.actual.contains_key(number))
             .unwrap_or(0);
         for prefix in prefixes(number, networks) {
             self.map
                 .insert(&Key::new(prefix.0, prefix.1), 1, 0)
                 .map_err(|source| MapsError::Write { map: NAME, source })?;
-            // At once: what a failure leaves half written is removed as a set of its own.
-            self.held.entry(number).or_default().insert(prefix);
+            // Record each entry at once, so that `prune` removes a partial set after a failure.
+            self.actual.entry(number).or_default().insert(prefix);
         }
         self.numbers.insert(contents, number);
         Ok(number)
@@ -77,9 +78,9 @@ impl AllowedSets {
     /// Removes all other sets.
     pub fn prune(&mut self, used: &BTreeSet<u32>) -> Result<(), MapsError> {
         self.numbers.retain(|_, number| used.contains(number));
-        let unused = self.held.keys().filter(|number| !used.contains(number));
+        let unused = self.actual.keys().filter(|number| !used.contains(number));
         for number in unused.copied().collect::<Vec<u32>>() {
-            for (length, key) in self.held.get(&number).into_iter().flatten() {
+            for (length, key) in self.actual.get(&number).into_iter().flatten() {
                 match self.map.remove(&Key::new(*length, *key)) {
                     Err(source) if !is_absent(&source) => {
                         return Err(MapsError::Remove { map: NAME, source });
@@ -87,7 +88,7 @@ impl AllowedSets {
                     _ => {}
                 }
             }
-            self.held.remove(&number);
+            self.actual.remove(&number);
         }
         Ok(())
     }
@@ -96,12 +97,12 @@ impl AllowedSets {
 /// The entries of a set.
 fn prefixes(number: u32, networks: &[IpNet]) -> BTreeSet<Prefix> {
     let prefix = |network: &IpNet| {
-        let (before, side) = match network.addr() {
+        let (before, key_bit) = match network.addr() {
             IpAddr::V4(_) => (MAPPED_BITS, 0),
-            IpAddr::V6(_) => (SET_BITS, SIDE_V6),
+            IpAddr::V6(_) => (SET_BITS, KEY_V6),
         };
         let key = AllowedKey {
-            set: number | side,
+            set: number | key_bit,
             address: address(network.network()),
         };
         (before + u32::from(network.prefix_len()), key)
@@ -120,7 +121,7 @@ mod tests {
             .into_iter()
             .map(|(length, key)| (length, key.set))
             .collect();
-        assert_eq!(lengths, [(32, 5 | SIDE_V6), (144, 5), (160, 5)]);
+        assert_eq!(lengths, [(32, 5 | KEY_V6), (144, 5), (160, 5)]);
         assert_eq!(AllowedKey::BITS, 160);
     }
 }

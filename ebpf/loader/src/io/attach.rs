@@ -1,5 +1,6 @@
-//! Attaches eBPF programs to network interfaces with tcx links, which are pinned and so outlive the agent. See `clsact.rs` for kernels
-//! without tcx. See `datapath/places.rs` for which interface gets which program.
+//! Attaches eBPF programs to network interfaces with tcx links, which are pinned and so outlive the agent.
+//! See `clsact.rs` for kernels without tcx. See `datapath/attachments.rs` for which interface gets which
+//! program.
 
 use std::io;
 use std::path::Path;
@@ -10,32 +11,32 @@ use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
 use aya::programs::{LinkOrder, ProgramError, TcAttachType};
 use aya::sys::SyscallError;
 
-use crate::io::place::{AttachError, Hook, Place, Placed};
+use crate::io::attach_point::{AttachError, AttachPoint, Attachment, Hook};
 use crate::io::{bpffs, clsact, device, object};
 
-/// Places that have a pinned link or a noted filter. Interfaces may be gone.
-pub fn placed(pins: &Path) -> Result<Vec<Placed>, AttachError> {
+/// Lists the pinned links and recorded filters. Their interfaces may no longer exist.
+pub fn attachments(pins: &Path) -> Result<Vec<Attachment>, AttachError> {
     Ok(bpffs::list(pins)?
         .iter()
-        .filter_map(|name| Placed::parse(name))
+        .filter_map(|name| Attachment::parse(name))
         .collect())
 }
 
-/// Puts the program in its place: where an older one of ours is if there is a living one, else first in order.
-pub fn attach(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<(), AttachError> {
-    let place = placed.place;
-    if placed.hook == Hook::Clsact {
-        return clsact::attach(object, pins, placed);
+/// Replaces Skep's program on the interface, or attaches the program in front of all others.
+pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
+    let point = attachment.point;
+    if attachment.hook == Hook::Clsact {
+        return clsact::attach(object, pins, attachment);
     }
-    let path = placed.path(pins);
-    if replace_link(object, &path, place)? {
+    let path = attachment.path(pins);
+    if replace_link(object, &path, point)? {
         return Ok(());
     }
     bpffs::remove(&path)?;
-    let interface = device::name(place.ifindex)?;
-    let program = object::get(object, place.program)?;
+    let interface = device::name(point.ifindex)?;
+    let program = object::get(object, point.program)?;
     let failed = |source| AttachError::Attach {
-        program: place.program.name(),
+        program: point.program.name(),
         interface: interface.as_str().into(),
         source,
     };
@@ -45,11 +46,11 @@ pub fn attach(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<(), Atta
         .map_err(failed)?;
     let link = program.take_link(id).map_err(failed)?;
     let link: FdLink = link.try_into().map_err(|source| AttachError::Keep {
-        program: place.program.name(),
-        ifindex: place.ifindex,
+        program: point.program.name(),
+        ifindex: point.ifindex,
         source,
     })?;
-    // The pin holds the link; ours may be closed.
+    // The pin keeps the link alive, so the descriptor can be closed.
     drop(
         link.pin(&path)
             .map_err(|source| AttachError::Pin { path, source })?,
@@ -57,17 +58,17 @@ pub fn attach(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<(), Atta
     Ok(())
 }
 
-/// Puts the program where an older one of ours is. `false`: there is none any more; an interface may be gone, and its
-/// number may belong to another one by now, which is not touched.
-pub fn replace(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<bool, AttachError> {
-    match placed.hook {
-        Hook::Tcx => replace_link(object, &placed.path(pins), placed.place),
-        Hook::Clsact => clsact::replace(object, pins, placed.place),
+/// Replaces an attached program. Returns `false` if the attachment no longer exists. A new interface with the
+/// same index is not touched.
+pub fn replace(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<bool, AttachError> {
+    match attachment.hook {
+        Hook::Tcx => replace_link(object, &attachment.path(pins), attachment.point),
+        Hook::Clsact => clsact::replace(object, pins, attachment.point),
     }
 }
 
-/// `false`: there is no pinned link, or its interface is gone (the kernel answers ENOLINK).
-fn replace_link(object: &mut Ebpf, path: &Path, place: Place) -> Result<bool, AttachError> {
+/// `false`: there is no pinned link, or its interface is gone (the kernel returns ENOLINK).
+fn replace_link(object: &mut Ebpf, path: &Path, point: AttachPoint) -> Result<bool, AttachError> {
     let pinned = match PinnedLink::from_pin(path) {
         Ok(pinned) => pinned,
         Err(LinkError::SyscallError(SyscallError { io_error, .. }))
@@ -83,20 +84,20 @@ fn replace_link(object: &mut Ebpf, path: &Path, place: Place) -> Result<bool, At
         }
     };
     let keep = |source| AttachError::Keep {
-        program: place.program.name(),
-        ifindex: place.ifindex,
+        program: point.program.name(),
+        ifindex: point.ifindex,
         source,
     };
     let link: SchedClassifierLink = FdLink::from(pinned).try_into().map_err(keep)?;
-    let program = object::get(object, place.program)?;
+    let program = object::get(object, point.program)?;
     let failed = |source| AttachError::Attach {
-        program: place.program.name(),
-        interface: place.ifindex.to_string().into(),
+        program: point.program.name(),
+        interface: point.ifindex.to_string().into(),
         source,
     };
     match program.attach_to_link(link) {
         Ok(id) => {
-            // Out of aya's hands, so that dropping the object detaches nothing. The pin stays.
+            // Take the link from aya, so that dropping the object does not detach it.
             drop(program.take_link(id).map_err(failed)?);
             Ok(true)
         }
@@ -109,23 +110,23 @@ fn replace_link(object: &mut Ebpf, path: &Path, place: Place) -> Result<bool, At
     }
 }
 
-/// Takes the program from its place; an interface that is gone is fine.
-pub fn detach(pins: &Path, placed: Placed) -> Result<(), AttachError> {
-    match placed.hook {
-        Hook::Tcx => Ok(bpffs::remove(&placed.path(pins))?),
-        Hook::Clsact => clsact::detach(pins, placed),
+/// Detaches the program. A missing interface is not an error.
+pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
+    match attachment.hook {
+        Hook::Tcx => Ok(bpffs::remove(&attachment.path(pins))?),
+        Hook::Clsact => clsact::detach(pins, attachment),
     }
 }
 
-/// Removes a whole directory of pins, and what hangs by them. Goes on after failures and returns them.
+/// Detaches the programs of a pin directory, and removes it. Continues after errors and returns them.
 pub fn sweep(pins: &Path) -> Vec<AttachError> {
-    let placed = match placed(pins) {
-        Ok(placed) => placed,
+    let attachment = match attachments(pins) {
+        Ok(attachment) => attachment,
         Err(error) => return vec![error],
     };
-    let mut errors: Vec<AttachError> = placed
+    let mut errors: Vec<AttachError> = attachment
         .into_iter()
-        .filter_map(|placed| detach(pins, placed).err())
+        .filter_map(|attachment| detach(pins, attachment).err())
         .collect();
     errors.extend(bpffs::clear(pins).into_iter().map(AttachError::from));
     errors

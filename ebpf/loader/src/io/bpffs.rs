@@ -7,7 +7,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use skep_plumbing::{FileContext, FileError, or_empty};
 
-/// Makes `directory`, mounting a bpffs on it unless it lies in one already.
+/// Creates `directory`, and mounts a bpffs on it unless it is already inside one.
 pub fn prepare(directory: &Path) -> Result<(), FileError> {
     fs::create_dir_all(directory).on_file("make pin directory", directory)?;
     let kind = statfs(directory)
@@ -35,7 +35,7 @@ pub fn list(directory: &Path) -> Result<Vec<String>, FileError> {
     or_empty(names).on_file("list pin directory", directory)
 }
 
-/// Directories of pins in this one: a `v` and the number of a layout.
+/// Lists the pin directories of all layouts. Their names are `v` plus the layout's number.
 pub fn layouts(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let names = list(directory)?.into_iter();
     Ok(names
@@ -44,7 +44,7 @@ pub fn layouts(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
         .collect())
 }
 
-/// Directories beside this one that are named like it.
+/// Lists the pin directories of the other layouts.
 pub fn siblings(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let Some(parent) = directory.parent() else {
         return Ok(Vec::new());
@@ -69,7 +69,7 @@ pub fn remove_directory(path: &Path) -> Result<(), FileError> {
     or_empty(fs::remove_dir(path)).on_file("remove pin", path)
 }
 
-/// Removes all pins (and notes of filters) in a directory, then the directory. Goes on after failures and returns them.
+/// Removes a directory with all its pins and filter records. Continues after errors and returns them.
 pub fn clear(directory: &Path) -> Vec<FileError> {
     let names = match list(directory) {
         Ok(names) => names,

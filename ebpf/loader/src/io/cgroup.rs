@@ -1,5 +1,6 @@
-//! Attaches the eBPF socket programs for the node's own processes to the root cgroup. The links are pinned, so they outlive the agent.
-//! The errors here say why attaching failed, such as a missing cgroup2 file system.
+//! Attaches the eBPF socket programs for the node's own processes to the root cgroup. The links are pinned,
+//! so they outlive the agent. The errors here say why attaching failed, such as a missing cgroup2 file
+//! system.
 //!
 //! Each program recognises the sockets of its own node by the cookie of the node's network namespace.
 
@@ -14,8 +15,8 @@ use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType a
 use skep_plumbing::{FileContext, FileError, chain};
 
 use crate::io::bpffs;
-use crate::io::kept;
 use crate::io::link;
+use crate::io::program_cache;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
@@ -48,12 +49,12 @@ pub enum CgroupError {
     Pin { path: PathBuf, source: PinError },
 }
 
-/// Programs that are of use only together.
+/// Programs that work only together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// What is dialed, and what the caller is told of it.
+    /// Translates destinations, and hides the translation from the process.
     Dial,
-    /// What is bound.
+    /// Rejects binds to published ports.
     Guard,
 }
 
@@ -63,7 +64,7 @@ impl Group {
     /// Names of the programs, and the system calls that they see.
     const fn programs(self) -> &'static [(&'static str, Call)] {
         match self {
-            // First what tells, so that nothing is dialed that would be told wrongly.
+            // The reverse translation comes first, so that no process sees a translated address.
             Group::Dial => &[
                 ("socket_recvmsg4", Call::UDPRecvMsg4),
                 ("socket_recvmsg6", Call::UDPRecvMsg6),
@@ -78,16 +79,16 @@ impl Group {
     }
 }
 
-/// Are programs of this node (or of an agent before this one) at work?
+/// Whether any program of the group has a pinned link, possibly from an earlier agent.
 pub fn is_attached(pins: &Path, group: Group) -> bool {
     let mut programs = group.programs().iter();
     programs.any(|(program, _)| pin(pins, program).exists())
 }
 
-/// Puts the programs of a group into their pinned links, or makes and pins these. After an error some may be at work; the
-/// next call goes on from there.
+/// Updates or creates the group's pinned links. After an error, some programs may be attached, and the next
+/// call completes the rest.
 pub fn attach(object: &mut Ebpf, pins: &Path, group: Group) -> Result<(), CgroupError> {
-    // All are verified before the first is at work.
+    // Load all programs first, so that a verifier error attaches none.
     for &(program, call) in group.programs() {
         load(object, pins, program, call)?;
     }
@@ -97,10 +98,11 @@ pub fn attach(object: &mut Ebpf, pins: &Path, group: Group) -> Result<(), Cgroup
     Ok(())
 }
 
-/// Takes the program if it is kept. Otherwise loads and keeps it.
+/// Opens the cached program, or loads and caches it.
 fn load(object: &mut Ebpf, pins: &Path, program: &'static str, call: Call) -> Result<(), CgroupError> {
     let failed = |source| CgroupError::Load { program, source };
-    let (loaded, path) = (get(object, program)?, kept::path(pins, program));
+    let loaded = get(object, program)?;
+    let path = program_cache::path(pins, program);
     if path.exists() {
         *loaded = CgroupSockAddr::from_pin(path, call).map_err(failed)?;
         return Ok(());
@@ -128,13 +130,13 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
         path: root.clone(),
         source,
     };
-    // Links of other owners stay beside ours, whatever the mode: the kernel knows no other for links.
+    // Links always coexist with those of other owners, despite the mode's name.
     let id = loaded.attach(cgroup, CgroupAttachMode::Single).map_err(failed)?;
     let link = loaded.take_link(id).map_err(failed)?;
     let link: FdLink = link
         .try_into()
         .map_err(|source| CgroupError::Keep { program, source })?;
-    // The pin holds the link; ours may be closed.
+    // The pin keeps the link alive, so the descriptor can be closed.
     drop(
         link.pin(&path)
             .map_err(|source| CgroupError::Pin { path, source })?,
@@ -153,13 +155,14 @@ fn pin(pins: &Path, program: &str) -> PathBuf {
     pins.join(format!("link_{program}"))
 }
 
-/// Where the root of the cgroups is, wherever this machine mounts it.
+/// Finds the mount point of the root cgroup.
 fn root() -> Result<PathBuf, CgroupError> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo").map_err(CgroupError::Mounts)?;
     mounts.lines().find_map(cgroup2_root).ok_or(CgroupError::NoMount)
 }
 
-/// Whether programs can be attached to the host's own processes: a cgroup2 file system is mounted with its root.
+/// Whether programs can be attached to the host's own processes: a cgroup2 file system is mounted with its
+/// root.
 pub fn has_root() -> bool {
     root().is_ok()
 }
@@ -168,7 +171,8 @@ pub fn has_root() -> bool {
 fn cgroup2_root(line: &str) -> Option<PathBuf> {
     let (mount, kind) = line.split_once(" - ")?;
     let mut fields = mount.split(' ').skip(3);
-    let (root, point) = (fields.next()?, fields.next()?);
+    let root = fields.next()?;
+    let point = fields.next()?;
     (kind.starts_with("cgroup2 ") && root == "/").then(|| PathBuf::from(point.replace("\\040", " ")))
 }
 

@@ -1,8 +1,8 @@
-//! Attaches eBPF programs to network interfaces on kernels without tcx (before 6.6), as filters of a clsact qdisc. `tc filter show`
-//! lists them. See `attach.rs` for newer kernels.
+//! Attaches eBPF programs to network interfaces on kernels without tcx (before 6.6), as filters of a clsact
+//! qdisc. `tc filter show` lists them. See `attach.rs` for newer kernels.
 //!
-//! The filters outlive the agent because nobody detaches them. A filter cannot be pinned, so an empty directory beside the pinned maps
-//! records each filter.
+//! The filters outlive the agent because nobody detaches them. A filter cannot be pinned, so an empty
+//! directory beside the pinned maps records each filter.
 
 use std::path::Path;
 
@@ -13,27 +13,27 @@ use aya::programs::tc::{
 };
 use aya::programs::{ProgramError, TcAttachType};
 
+use crate::io::attach_point::{AttachError, AttachPoint, Attachment};
 use crate::io::bpffs;
 use crate::io::device::{self, DeviceError};
 use crate::io::object;
-use crate::io::place::{AttachError, Place, Placed};
 
 const PRIORITY: u16 = 1;
 
-/// Ours on every interface: `tc filter show` names them `pref 1 handle 0x736b65..` ("ske"), the last byte being the layout, so
-/// that one of another layout stands beside it until it is told to go; the kernel asks the newer one first. Others count
-/// from 1: with a handle of their range we would replace somebody else's filter.
+/// The filter's handle: `0x736b65` ("ske") plus one byte for the layout. Filters of two layouts can thus
+/// coexist during an upgrade, and the kernel runs the newer one first. Other tools number their handles from
+/// 1, so a low handle could replace their filter.
 fn handle(pins: &Path) -> TcHandle {
     let last = bpffs::version(pins).map_or(0, |layout| (layout & 0xff) as u16);
     TcHandle::new(0x736b, 0x6500 | last)
 }
 
-/// Puts the program in its place; a filter of ours that is there is replaced in one step.
-pub fn attach(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<(), AttachError> {
-    let place = placed.place;
-    let interface = device::name(place.ifindex)?;
+/// Attaches the program. An existing filter of this layout is replaced atomically.
+pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
+    let point = attachment.point;
+    let interface = device::name(point.ifindex)?;
     let failed = |source| AttachError::Attach {
-        program: place.program.name(),
+        program: point.program.name(),
         interface: interface.as_str().into(),
         source,
     };
@@ -42,34 +42,34 @@ pub fn attach(object: &mut Ebpf, pins: &Path, placed: Placed) -> Result<(), Atta
         Err(TcError::NetlinkError(error)) if error.raw_os_error() == Some(libc::EEXIST) => {}
         Err(error) => return Err(failed(error.into())),
     }
-    if !replace(object, pins, place)? {
-        let program = object::get(object, place.program)?;
+    if !replace(object, pins, point)? {
+        let program = object::get(object, point.program)?;
         let options = TcAttachOptions::Netlink(NlOptions {
             priority: PRIORITY,
             handle: handle(pins),
             classid: None,
         });
         let attached = program.attach_with_options(&interface, TcAttachType::Ingress, options);
-        leave(attached.and_then(|id| program.take_link(id)).map_err(failed)?);
+        keep_attached(attached.and_then(|id| program.take_link(id)).map_err(failed)?);
     }
-    Ok(bpffs::prepare(&placed.path(pins))?)
+    Ok(bpffs::prepare(&attachment.path(pins))?)
 }
 
-/// Puts the program where our filter is. `false`: the interface or the filter is gone.
-pub fn replace(object: &mut Ebpf, pins: &Path, place: Place) -> Result<bool, AttachError> {
-    let Some(interface) = existing(place)? else {
+/// Replaces the filter's program. Returns `false` if the interface or the filter no longer exists.
+pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<bool, AttachError> {
+    let Some(interface) = existing(point)? else {
         return Ok(false);
     };
-    let program = object::get(object, place.program)?;
+    let program = object::get(object, point.program)?;
     let replaced = filter(pins, &interface)
         .and_then(|filter| program.attach_to_link(filter))
         .and_then(|id| program.take_link(id));
     match replaced {
-        Ok(link) => leave(link),
+        Ok(link) => keep_attached(link),
         Err(error) if is_gone(&error) => return Ok(false),
         Err(source) => {
             return Err(AttachError::Attach {
-                program: place.program.name(),
+                program: point.program.name(),
                 interface: interface.into(),
                 source,
             });
@@ -78,14 +78,14 @@ pub fn replace(object: &mut Ebpf, pins: &Path, place: Place) -> Result<bool, Att
     Ok(true)
 }
 
-/// Takes the program from its place; an interface or filter that is gone is fine.
-pub fn detach(pins: &Path, placed: Placed) -> Result<(), AttachError> {
-    let place = placed.place;
-    if let Some(interface) = existing(place)? {
+/// Detaches the program. A missing interface or filter is not an error.
+pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
+    let point = attachment.point;
+    if let Some(interface) = existing(point)? {
         match filter(pins, &interface).and_then(Link::detach) {
             Err(source) if !is_gone(&source) => {
                 return Err(AttachError::Detach {
-                    program: place.program.name(),
+                    program: point.program.name(),
                     interface: interface.into(),
                     source,
                 });
@@ -93,21 +93,21 @@ pub fn detach(pins: &Path, placed: Placed) -> Result<(), AttachError> {
             _ => {}
         }
     }
-    bpffs::remove_directory(&placed.path(pins))?;
+    bpffs::remove_directory(&attachment.path(pins))?;
     Ok(())
 }
 
 /// Name of the interface, unless it is gone.
-fn existing(place: Place) -> Result<Option<String>, AttachError> {
-    match device::name(place.ifindex) {
+fn existing(point: AttachPoint) -> Result<Option<String>, AttachError> {
+    match device::name(point.ifindex) {
         Ok(name) => Ok(Some(name)),
         Err(DeviceError::Name { source, .. }) if source.raw_os_error() == Some(libc::ENXIO) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-/// aya detaches a filter when its link is dropped; this one stays until somebody means it.
-fn leave(link: SchedClassifierLink) {
+/// Leaks the link, because aya detaches a filter when its link is dropped.
+fn keep_attached(link: SchedClassifierLink) {
     std::mem::forget(link);
 }
 

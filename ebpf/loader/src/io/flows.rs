@@ -1,5 +1,6 @@
-//! Reads, counts and removes entries of the flow tables in the kernel, and copies the flows of an earlier version during an upgrade.
-//! Decides which versions have flows that can be copied. See `datapath/flows.rs` for when flows expire.
+//! Reads, counts and removes entries of the flow tables in the kernel, and copies the flows of an earlier
+//! version during an upgrade. Decides which versions have flows that can be copied. See `datapath/flows.rs`
+//! for when flows expire.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::io::raw_map::{Added, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
-/// The UDP flows that senders opened beyond their share.
+/// The table for UDP flows that exceed their sender's quota.
 const BUSY: &str = "HALF_OPEN_BUSY";
 /// In the order of [`HalfOpen`], and then [`BUSY`].
 pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
@@ -28,7 +29,7 @@ impl FlowTable {
         Ok(Self { map })
     }
 
-    /// Shows all flows.
+    /// Calls `each` for every flow.
     pub fn walk(&self, mut each: impl FnMut(FlowKey, FlowValue)) -> Result<(), RawMapError> {
         self.map
             .walk(|key, value| each(from_bytes(key), from_bytes(value)))
@@ -38,7 +39,8 @@ impl FlowTable {
         self.map.read(key)
     }
 
-    /// Forgets a flow if it is still what `condition` asks for: it may have been opened anew since it was read.
+    /// Removes a flow if it still meets `condition`. The flow may have been reopened since the caller read
+    /// it.
     pub fn remove_if(
         &self,
         key: &FlowKey,
@@ -50,7 +52,8 @@ impl FlowTable {
         self.map.remove(bytes(key))
     }
 
-    /// Moves a flow to the table of established flows, if it is still open and there is room. Returns whether it moved.
+    /// Moves a flow to the table of established flows, if it is still open and there is room. Returns whether
+    /// it moved.
     pub fn promote(&self, key: &FlowKey, established: &Self) -> Result<bool, RawMapError> {
         let Some(value) = self.get(key)?.filter(is_open) else {
             return Ok(false);
@@ -63,7 +66,7 @@ impl FlowTable {
         self.map.max_entries()
     }
 
-    /// How full it is, by counting.
+    /// Counts the table's entries.
     pub fn usage(&self) -> Result<TableUsage, RawMapError> {
         let mut used = 0;
         self.map.walk(|_, _| used += 1)?;
@@ -91,7 +94,7 @@ impl HalfOpenTables {
     }
 }
 
-/// When the programs last found no room for an established flow.
+/// The time of the last failed insert into the established table.
 #[derive(Debug)]
 pub struct Pressure(RawMap);
 
@@ -108,23 +111,23 @@ impl Pressure {
     }
 }
 
-/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it
-/// also needs a converter in [`take`], and one in `flows::adopt` of the programs.
+/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow
+/// entries have changed, it also needs a converter in [`take`], and one in `flows::adopt` of the programs.
 pub fn is_readable(layout: u32) -> bool {
     layout == LAYOUT
 }
 
-/// What came of flows that were copied.
+/// The result of copying flows from another layout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Taken {
     pub flows: u64,
-    /// Here already: their packets were faster.
+    /// Flows that were not copied, usually because a packet had already migrated them.
     pub known: u64,
-    /// Established ones without a place that nothing can evict them from.
+    /// Established flows that did not fit into the established table.
     pub crowded: u64,
 }
 
-/// Copies the flows of another layout's directory. What is here already is newer and stays.
+/// Copies the flows from another layout's directory. Existing entries are newer, so they are kept.
 pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
     let mut taken = Taken::default();
     let [.., busy] = &half_open.0;
@@ -133,9 +136,10 @@ pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) ->
         FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {
             let half_open = if name == BUSY { busy } else { half_open.of(key) };
-            let (key, lasting) = (bytes(key), name == ESTABLISHED && is_open(value));
+            let key = bytes(key);
+            let is_established = name == ESTABLISHED && is_open(value);
             let mut added = Added::Full;
-            if lasting {
+            if is_established {
                 added = established.map.add(key, bytes(value))?;
                 taken.crowded += u64::from(added == Added::Full);
             }

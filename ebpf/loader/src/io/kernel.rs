@@ -1,13 +1,13 @@
-//! Checks that this machine has the Linux version and the capabilities that the data plane needs, and reports what is missing ("Linux
-//! ... is too old"). Also chooses between tcx and clsact.
+//! Checks that this machine has the Linux version and the capabilities that the data plane needs, and reports
+//! what is missing ("Linux ... is too old"). Also chooses between tcx and clsact.
 
 use std::fs;
 
 use nix::sys::utsname::uname;
 
-use crate::io::place::Hook;
+use crate::io::attach_point::Hook;
 
-const FLOOR: (u32, u32) = (6, 1);
+const MIN_VERSION: (u32, u32) = (6, 1);
 /// First kernel with tcx links (commit e420bed02507).
 const TCX: (u32, u32) = (6, 6);
 /// Numbers of capability(7).
@@ -19,24 +19,24 @@ const CAPABILITIES: [(u32, &str, &str); 2] = [
 /// Checks that this process and kernel can run the data plane.
 ///
 /// # Errors
-/// What is missing, in words for the user, one entry per finding.
+/// One message for the user for each unmet requirement.
 pub fn check_kernel() -> Result<(), Vec<String>> {
     let mut missing = Vec::new();
     match uname().map(|u| u.release().to_string_lossy().into_owned()) {
         Ok(release) => match version(&release) {
-            Some(found) if found >= FLOOR => {}
+            Some(found) if found >= MIN_VERSION => {}
             Some(_) => missing.push(format!(
                 "Linux {release} is too old: {}.{} or later is needed",
-                FLOOR.0, FLOOR.1
+                MIN_VERSION.0, MIN_VERSION.1
             )),
             None => missing.push(format!("cannot read a version from Linux release {release:?}")),
         },
         Err(error) => missing.push(format!("cannot ask the kernel for its version: {error}")),
     }
     match fs::read_to_string("/proc/self/status").map(|status| effective(&status)) {
-        Ok(Some(held)) => {
+        Ok(Some(granted)) => {
             for (number, name, purpose) in CAPABILITIES {
-                if held & (1 << number) == 0 {
+                if granted & (1 << number) == 0 {
                     missing.push(format!(
                         "{name} is missing: it is needed to {purpose}; run as root"
                     ));

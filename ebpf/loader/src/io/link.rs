@@ -1,4 +1,5 @@
-//! Replaces the program of a pinned cgroup link through bpf(2), because aya can do so only for tcx and XDP links.
+//! Replaces the program of a pinned cgroup link through bpf(2), because aya can do so only for tcx and XDP
+//! links.
 
 use std::ffi::CString;
 use std::io;
@@ -33,7 +34,8 @@ struct Update {
 }
 
 fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> {
-    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call; the kernel takes the rest as zero.
+    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call; the kernel takes
+    // the rest as zero.
     let result = unsafe {
         libc::syscall(
             libc::SYS_bpf,
@@ -49,11 +51,11 @@ fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> 
     }
 }
 
-/// Replaces the program of the link pinned at `path`, without a moment between. `false`: there is no such pin, or what it was attached
-/// to is gone (ENOLINK).
+/// Atomically replaces the program of the link pinned at `path`. Returns `false` if the pin or the link's
+/// cgroup no longer exists (ENOLINK).
 ///
 /// # Errors
-/// What the kernel refuses; the old program goes on.
+/// When the kernel refuses the update. The old program keeps running.
 pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, FileError> {
     let opening = "open pinned link";
     let name = CString::new(path.as_os_str().as_bytes()).on_file(opening, path)?;

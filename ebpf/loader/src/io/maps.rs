@@ -1,5 +1,6 @@
-//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses a pinned map if its entries do not have the expected size
-//! ("it was made by another build"). See `ebpf/programs/src/bin/datapath/maps.rs` for how many entries a map can have.
+//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses a pinned map if its entries do
+//! not have the expected size ("it was made by another build"). See `ebpf/programs/src/bin/datapath/maps.rs`
+//! for how many entries a map can have.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -44,8 +45,8 @@ const fn size<K, V>(name: &str) -> (&str, usize, usize) {
     (name, size_of::<K>(), size_of::<V>())
 }
 
-/// Checks that maps pinned by another build have the sizes of this one: the kernel reads and writes as many bytes as the
-/// map says, whatever we hand it. Maps that are not pinned yet are fine.
+/// Checks that the pinned maps have this build's key and value sizes. The kernel copies as many bytes as the
+/// map declares, regardless of the buffer's size. Missing maps are skipped.
 pub fn check(pins: &Path) -> Result<(), MapsError> {
     for &(name, key, value) in SIZES.iter().chain(CONTENT_SIZES) {
         let path = pins.join(name);
@@ -62,7 +63,8 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Takes over maps that open connections depend on from the directories of other layouts, if their entries have the same sizes.
+/// Takes over maps that open connections depend on from the directories of other layouts, if their entries
+/// have the same sizes.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
@@ -96,23 +98,24 @@ macro_rules! tables {
                 Ok(Self { $($field: Table::open(object, $name)?,)+ })
             }
 
-            /// Writes entries that are missing or different, each before those that lead to it. Returns how many.
-            pub fn add(&mut self, wanted: &Contents) -> Result<usize, MapsError> {
-                Ok(0 $(+ self.$field.add(&wanted.$field)?)+)
+            /// Writes missing and changed entries, each before the entries that refer to it. Returns their
+            /// number.
+            pub fn add(&mut self, desired: &Contents) -> Result<usize, MapsError> {
+                Ok(0 $(+ self.$field.add(&desired.$field)?)+)
             }
 
             /// Removes entries that are not wanted, in the opposite order. Returns how many.
-            pub fn prune(&mut self, wanted: &Contents) -> Result<usize, MapsError> {
-                Ok(prune!(self wanted $($field)+))
+            pub fn prune(&mut self, desired: &Contents) -> Result<usize, MapsError> {
+                Ok(prune!(self desired $($field)+))
             }
         }
     };
 }
 
 macro_rules! prune {
-    ($tables:ident $wanted:ident) => { 0 };
-    ($tables:ident $wanted:ident $first:ident $($rest:ident)*) => {
-        prune!($tables $wanted $($rest)*) + $tables.$first.prune(&$wanted.$first)?
+    ($tables:ident $desired:ident) => { 0 };
+    ($tables:ident $desired:ident $first:ident $($rest:ident)*) => {
+        prune!($tables $desired $($rest)*) + $tables.$first.prune(&$desired.$first)?
     };
 }
 content_maps!(tables);
@@ -153,12 +156,12 @@ impl Maps {
         })
     }
 
-    /// Nodes that leave the tables take their marks along; one that the tables do not know yet keeps its own.
+    /// Clears the marks of nodes that are being removed. A node that is not in the tables yet keeps its mark.
     pub fn unmark_all_but(&mut self, nodes: &BTreeMap<u32, NodeValue>) -> Result<(), MapsError> {
         for node in self
             .contents
             .nodes
-            .held
+            .actual
             .keys()
             .filter(|node| !nodes.contains_key(node))
         {
@@ -193,12 +196,12 @@ impl Maps {
         tasks.map_err(|source| MapsError::Read { map: "TASKS", source })
     }
 
-    /// There are no flows yet, so none has another port than its client's.
+    /// Records that no flow has a SNAT port. Call it only while the flow tables are empty.
     pub fn begin_without_flows(&mut self) -> Result<(), MapsError> {
         set(&mut self.own_ports, "OWN_PORTS", 0, &[1])
     }
 
-    /// From now on the programs of this layout work, whatever stands behind them.
+    /// Activates this layout's programs. Until then, they pass packets on to the previous layout's programs.
     pub fn open_gate(&mut self) -> Result<(), MapsError> {
         set(&mut self.gate, "GATE", 0, &[1])
     }

@@ -1,4 +1,5 @@
-//! Reads the cookie of the caller's network namespace. The eBPF programs use this cookie to recognise the sockets of their node.
+//! Reads the cookie of the caller's network namespace. The eBPF programs use this cookie to recognise the
+//! sockets of their node.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -12,7 +13,7 @@ const SO_NETNS_COOKIE: libc::c_int = 71;
 #[error("read the cookie of the network namespace: {0}")]
 pub struct CookieError(#[source] io::Error);
 
-/// A number that no other network namespace has until the machine starts anew.
+/// Returns the namespace's cookie, which is unique until the next reboot.
 pub fn cookie() -> Result<u64, CookieError> {
     let socket = socket(
         AddressFamily::Inet,

@@ -1,5 +1,6 @@
-//! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are loaded separately, once
-//! a network or published port has IPv6. `kept.rs` reuses programs that an earlier agent of the same build loaded.
+//! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are
+//! loaded separately, once a network or published port has IPv6. `program_cache.rs` reuses programs that an
+//! earlier agent of the same build loaded.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,19 +16,21 @@ use skep_plumbing::{FileError, chain};
 use crate::core::linkage::without_global_contexts;
 use crate::core::sizes::{half_open_flows, max_routes, samples};
 use crate::io::flows::HALF_OPEN;
-use crate::io::kept;
 use crate::io::netns::{self, CookieError};
+use crate::io::program_cache;
 
 /// The output of `cargo xtask build-ebpf`. Empty in a debug build without it: see `build.rs`.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
-/// The kernel's own type information. The file is missing if the kernel was built without `CONFIG_DEBUG_INFO_BTF`.
+/// The kernel's own type information. The file is missing if the kernel was built without
+/// `CONFIG_DEBUG_INFO_BTF`.
 const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
 
-/// Maps that stand for those of another layout, and the names of these.
+/// The maps through which the programs read the previous layout's tables, each with the name of that table's
+/// pin.
 const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
-/// The maps that stand for its tables of half-open flows, in the order of [`HALF_OPEN`]. The flows of busy senders have none:
-/// the programs find them once they are copied.
+/// The same for the half-open tables, in the order of [`HALF_OPEN`]. `HALF_OPEN_BUSY` has no such map, so its
+/// flows are found only after they are copied.
 const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
@@ -90,39 +93,42 @@ impl Program {
     }
 }
 
-/// Programs that go on with the IPv6 packets of others, and their places in `PROGRAMS`.
+/// The tail call targets for IPv6 packets, with their slots in `PROGRAMS`.
 const V6: &[(&str, u32)] = &[
     ("from_container_v6", CONTAINER_V6),
     ("from_overlay_v6", OVERLAY_V6),
     ("from_uplink_v6", UPLINK_V6),
 ];
 
-/// What is loaded, and on what.
+/// The object to load, and its settings.
 pub struct Source<'a> {
     pub object: &'a [u8],
-    /// Maps pinned here are taken over as they are, missing ones are made and pinned.
+    /// The pin directory. Existing maps are reused, and missing maps are created and pinned.
     pub pins: &'a Path,
     pub max_flows: u32,
-    /// Programs of another layout work until the gate opens.
+    /// Whether another layout's programs handle the packets until the gate opens.
     pub gated: bool,
     /// Directory of another layout whose flows are looked up as well.
     pub flows_of: Option<&'a Path>,
 }
 
-/// Loads all programs but those for IPv6 and those on sockets: a kernel that refuses the latter still forwards packets.
+/// Loads all programs except the IPv6 and socket programs. A kernel that refuses the socket programs can thus
+/// still forward packets.
 pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
-    let (gated, moving) = (u32::from(source.gated), u32::from(source.flows_of.is_some()));
+    let gated = u32::from(source.gated);
+    let moving = u32::from(source.flows_of.is_some());
     let cookie = netns::cookie()?;
     let half_open = half_open_flows(source.max_flows);
-    // If the kernel does not say how many there are, there is still some room.
+    // The sample buffer has a minimum size, so an unknown CPU count is harmless.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    // All that the loader is told below, apart from the size of `SAMPLES`, which no kept program uses.
+    // The cache key must cover all settings below, except the size of `SAMPLES`, which no cached program
+    // uses.
     let settings = format!("{:?}", (config, cookie, source.max_flows, gated, source.flows_of));
     let bytes = for_this_kernel(source.object)?;
-    let lent = kept::begin(source.pins, source.object, &settings)?;
+    let shared_maps = program_cache::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
-    for (map, pin) in lent {
+    for (map, pin) in shared_maps {
         loader.map_pin_path(map, pin);
     }
     loader
@@ -150,22 +156,22 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .override_global("PROBE_PORT_BE", &config.probe_port_be, true)
         .override_global("DATA_PORT_BE", &config.data_port_be, true)
         .override_global("NODE_COOKIE", &cookie, true)
-        // A map of this kind cannot say by itself that it is pinned.
+        // A socket storage map cannot declare that it is pinned.
         .map_pin_path("DIALED", source.pins.join("DIALED"));
-    if let Some(before) = source.flows_of {
+    if let Some(previous) = source.flows_of {
         for (map, old) in BEFORE {
-            loader.map_pin_path(map, before.join(old));
+            loader.map_pin_path(map, previous.join(old));
         }
         for (map, old) in HALF_OPEN_BEFORE.into_iter().zip(HALF_OPEN) {
-            loader.map_pin_path(map, before.join(old));
+            loader.map_pin_path(map, previous.join(old));
         }
     }
     let loaded = loader.load(&bytes);
-    kept::end_loan(source.pins)?;
+    program_cache::unpin_shared_maps(source.pins)?;
     let mut object = loaded.map_err(ObjectError::Load)?;
     let names: Vec<&str> = Program::ALL.iter().map(|program| program.name()).collect();
     load_all(&mut object, source.pins, &names)?;
-    continue_in(&mut object, Program::Overlay.name(), OVERLAY)?;
+    set_tail_call(&mut object, Program::Overlay.name(), OVERLAY)?;
     Ok(object)
 }
 
@@ -178,32 +184,33 @@ fn for_this_kernel(object: &[u8]) -> Result<Cow<'_, [u8]>, ObjectError> {
     Ok(Cow::Owned(adapted))
 }
 
-/// Loads those for IPv6: where nothing has it, they would only cost memory and the verifier's time.
+/// Loads the IPv6 programs. They are loaded on demand to save memory and verifier time.
 pub fn load_v6(object: &mut Ebpf, pins: &Path) -> Result<(), ObjectError> {
     let names: Vec<&str> = V6.iter().map(|(name, _)| *name).collect();
     load_all(object, pins, &names)?;
     V6.iter()
-        .try_for_each(|(name, slot)| continue_in(object, name, *slot))
+        .try_for_each(|(name, slot)| set_tail_call(object, name, *slot))
 }
 
-/// Takes the programs that are kept, and loads and keeps the others.
+/// Opens the cached programs, and loads and caches the others.
 fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<(), ObjectError> {
-    let (pinned, missing): (Vec<&str>, Vec<&str>) =
-        names.iter().partition(|name| kept::path(pins, name).exists());
+    let (pinned, missing): (Vec<&str>, Vec<&str>) = names
+        .iter()
+        .partition(|name| program_cache::path(pins, name).exists());
     for program in pinned {
-        let found = SchedClassifier::from_pin(kept::path(pins, program));
+        let found = SchedClassifier::from_pin(program_cache::path(pins, program));
         *named(object, program)? = found.map_err(not_loaded(program))?;
     }
-    load_side_by_side(object, &missing)?;
+    load_in_parallel(object, &missing)?;
     for program in missing {
-        let pinned = named(object, program)?.pin(kept::path(pins, program));
+        let pinned = named(object, program)?.pin(program_cache::path(pins, program));
         pinned.map_err(|source| ObjectError::Pin { program, source })?;
     }
     Ok(())
 }
 
-/// The kernel checks each program for about 50 ms, on the core that asked.
-fn load_side_by_side(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
+/// Uses one thread per program, because the verifier takes about 50 ms on the calling thread.
+fn load_in_parallel(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
     let mut programs: BTreeMap<String, &mut aya::programs::Program> = object
         .programs_mut()
         .map(|(name, program)| (name.to_string(), program))
@@ -214,7 +221,7 @@ fn load_side_by_side(object: &mut Ebpf, names: &[&'static str]) -> Result<(), Ob
             let program = programs.remove(name).ok_or(ObjectError::Missing(name))?;
             loads.push(scope.spawn(move || load_one(program, name)));
         }
-        // All are waited for, also after one that failed.
+        // Join all threads, even after a failure.
         let loaded: Vec<_> = loads.into_iter().map(|load| load.join()).collect();
         loaded
             .into_iter()
@@ -232,8 +239,8 @@ fn not_loaded(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + C
     move |source| ObjectError::Program { program, source }
 }
 
-/// Puts a program into its place among those that others go on in. There it stays while the map is pinned.
-fn continue_in(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), ObjectError> {
+/// Stores a program in `PROGRAMS`. It stays there while the map is pinned.
+fn set_tail_call(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), ObjectError> {
     const MAP: &str = "PROGRAMS";
     let failed = not_loaded(name);
     let program = named(object, name)?.fd().map_err(failed)?;
@@ -247,18 +254,19 @@ fn continue_in(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), O
     programs.set(slot, &program, 0).map_err(set)
 }
 
-/// Loads a program that only the place in a map keeps in the kernel.
-pub fn put_in(
+/// Loads a program into a program array. The slot holds the only reference, so clearing it unloads the
+/// program.
+pub fn load_into_slot(
     object: &mut Ebpf,
     name: &'static str,
     slot: u32,
-    places: &mut ProgramArray<MapData>,
+    programs: &mut ProgramArray<MapData>,
 ) -> Result<(), ObjectError> {
     let failed = not_loaded(name);
     let program = named(object, name)?;
     program.load().map_err(failed)?;
     let put = program.fd().map_err(failed).and_then(|fd| {
-        places.set(slot, fd, 0).map_err(|source| ObjectError::Continue {
+        programs.set(slot, fd, 0).map_err(|source| ObjectError::Continue {
             program: name,
             source,
         })

@@ -13,7 +13,8 @@ pub struct PacketSocket {
 }
 
 impl PacketSocket {
-    /// Opens the socket in the calling thread's network namespace. The socket has no protocol, so it receives nothing.
+    /// Opens the socket in the calling thread's network namespace. The socket has no protocol, so it receives
+    /// nothing.
     pub fn open(ifindex: u32) -> io::Result<Self> {
         let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
         Ok(Self { socket, ifindex })

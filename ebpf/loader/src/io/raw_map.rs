@@ -1,5 +1,5 @@
-//! Reads and writes pinned hash maps as plain bytes. Reading a whole flow table thus takes only a few system calls, even if another
-//! version of Skep wrote it. Also reads how much kernel memory a map takes.
+//! Reads and writes pinned hash maps as plain bytes. Reading a whole flow table thus takes only a few system
+//! calls, even if another version of Skep wrote it. Also reads how much kernel memory a map takes.
 //!
 //! This needs BPF_MAP_LOOKUP_BATCH (kernel 5.6), which aya does not have.
 
@@ -17,11 +17,11 @@ const LOOKUP: c_int = 1;
 const UPDATE: c_int = 2;
 const DELETE: c_int = 3;
 const LOOKUP_BATCH: c_int = 24;
-/// Only where there is no such entry yet (linux/bpf.h).
+/// BPF_NOEXIST: insert only if the key is absent (linux/bpf.h).
 const NOEXIST: u64 = 1;
-/// Entries a system call reads. The kernel answers ENOSPC when a bucket of the hash holds more.
+/// Entries per system call. The kernel returns ENOSPC if one hash bucket has more.
 const CHUNK: u32 = 4096;
-const LARGEST_CHUNK: u32 = 1 << 20;
+const MAX_CHUNK: u32 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawMapError {
@@ -53,7 +53,7 @@ pub struct RawMap {
     max_entries: u32,
 }
 
-/// What came of [`RawMap::add`].
+/// The result of [`RawMap::add`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Added {
     Yes,
@@ -62,7 +62,7 @@ pub enum Added {
     Full,
 }
 
-/// The part of `union bpf_attr` that calls about one entry use.
+/// The part of `union bpf_attr` for single-entry commands.
 #[repr(C)]
 struct Element {
     map_fd: u32,
@@ -72,7 +72,7 @@ struct Element {
     flags: u64,
 }
 
-/// The part that batches use.
+/// The part of `union bpf_attr` for batch commands.
 #[repr(C)]
 struct Batch {
     in_batch: u64,
@@ -116,8 +116,8 @@ impl RawMap {
         self.max_entries
     }
 
-    /// Bytes of kernel memory that it has, by the kernel's own account. Before Linux 6.4 (`map_mem_usage`) that is an estimate, the same
-    /// whatever is in it.
+    /// The map's kernel memory in bytes. Before Linux 6.4 (`map_mem_usage`), this is an estimate that ignores
+    /// the contents.
     pub fn memory(&self) -> Result<u64, RawMapError> {
         let failed = |source| RawMapError::Memory {
             path: self.path.clone(),
@@ -132,10 +132,10 @@ impl RawMap {
             .ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))
     }
 
-    /// Shows all entries to `each`, in no order. One that is written meanwhile may be seen or not.
+    /// Calls `each` for all entries, in no particular order. Concurrent writes may be missed.
     pub fn walk(&self, mut each: impl FnMut(&[u8], &[u8])) -> Result<(), RawMapError> {
-        let mut room = CHUNK;
-        let (mut keys, mut values) = self.buffers(room);
+        let mut capacity = CHUNK;
+        let (mut keys, mut values) = self.buffers(capacity);
         let mut position: Option<u64> = None;
         loop {
             let mut next = 0_u64;
@@ -144,19 +144,20 @@ impl RawMap {
                 out_batch: std::ptr::from_mut(&mut next) as u64,
                 keys: keys.as_mut_ptr() as u64,
                 values: values.as_mut_ptr() as u64,
-                count: room,
+                count: capacity,
                 map_fd: self.raw_fd() as u32,
                 elem_flags: 0,
                 flags: 0,
             };
-            // SAFETY: the buffers hold `room` keys and values; both positions are 8 bytes, of which hash maps use 4.
+            // SAFETY: the buffers hold `capacity` keys and values; both positions are 8 bytes, of which hash
+            // maps use 4.
             let result = unsafe { call(LOOKUP_BATCH, &mut batch) };
             let ended = match result {
                 Ok(()) => false,
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => true,
-                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) && room < LARGEST_CHUNK => {
-                    room *= 4;
-                    (keys, values) = self.buffers(room);
+                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) && capacity < MAX_CHUNK => {
+                    capacity *= 4;
+                    (keys, values) = self.buffers(capacity);
                     continue;
                 }
                 Err(source) => return Err(self.failed("read", source)),
@@ -267,7 +268,7 @@ pub fn from_bytes<T: Pod>(bytes: &[u8]) -> T {
 /// # Safety
 /// `attributes` must be the beginning of `union bpf_attr` for this command, with valid addresses.
 unsafe fn call<T>(command: c_int, attributes: &mut T) -> io::Result<()> {
-    // SAFETY: the caller's promise; the size is that of what is handed over.
+    // SAFETY: the caller guarantees valid attributes, and the size matches them.
     let result = unsafe {
         libc::syscall(
             libc::SYS_bpf,

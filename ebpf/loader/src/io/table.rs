@@ -1,4 +1,5 @@
-//! Opens, reads and writes one eBPF map, with errors that name the map. See `maps.rs` for which maps there are.
+//! Opens, reads and writes one eBPF map, with errors that name the map. See `maps.rs` for which maps there
+//! are.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,39 +37,39 @@ pub enum MapsError {
     Remove { map: &'static str, source: MapError },
 }
 
-/// A table that only user space writes, so what it holds is known.
+/// A map that only user space writes, with a cached copy of its contents.
 #[derive(Debug)]
 pub struct Table<K, V> {
     name: &'static str,
     map: HashMap<MapData, K, V>,
-    pub held: BTreeMap<K, V>,
+    pub actual: BTreeMap<K, V>,
 }
 
 impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
         let map: HashMap<MapData, K, V> = open(object, name)?;
-        let held = map
+        let actual = map
             .iter()
             .collect::<Result<BTreeMap<K, V>, MapError>>()
             .map_err(|source| MapsError::Read { map: name, source })?;
-        Ok(Self { name, map, held })
+        Ok(Self { name, map, actual })
     }
 
     pub fn write(&mut self, key: K, value: V) -> Result<(), MapsError> {
         insert(&mut self.map, self.name, key, value)?;
-        self.held.insert(key, value);
+        self.actual.insert(key, value);
         Ok(())
     }
 
     pub fn remove(&mut self, key: &K) -> Result<(), MapsError> {
         remove(&mut self.map, self.name, key)?;
-        self.held.remove(key);
+        self.actual.remove(key);
         Ok(())
     }
 
     /// Writes what is missing or different. Returns how many.
-    pub fn add(&mut self, wanted: &BTreeMap<K, V>) -> Result<usize, MapsError> {
-        let (written, _) = diff(&self.held, wanted);
+    pub fn add(&mut self, desired: &BTreeMap<K, V>) -> Result<usize, MapsError> {
+        let (written, _) = diff(&self.actual, desired);
         for (key, value) in &written {
             self.write(*key, *value)?;
         }
@@ -76,8 +77,8 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     }
 
     /// Removes what is not wanted. Returns how many.
-    pub fn prune(&mut self, wanted: &BTreeMap<K, V>) -> Result<usize, MapsError> {
-        let (_, removed) = diff(&self.held, wanted);
+    pub fn prune(&mut self, desired: &BTreeMap<K, V>) -> Result<usize, MapsError> {
+        let (_, removed) = diff(&self.actual, desired);
         for key in &removed {
             self.remove(key)?;
         }
@@ -105,7 +106,7 @@ pub fn insert<K: Pod, V: Pod>(
         .map_err(|source| MapsError::Write { map: name, source })
 }
 
-/// An entry that is gone already is fine.
+/// Removes an entry. A missing entry is not an error.
 pub fn remove<K: Pod, V: Pod>(
     map: &mut HashMap<MapData, K, V>,
     name: &'static str,

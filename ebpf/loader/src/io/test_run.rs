@@ -1,5 +1,5 @@
-//! Runs one packet through a loaded program without sending it anywhere, and reads what the program decided (BPF_PROG_TEST_RUN). Tests
-//! and measurements use this.
+//! Runs one packet through a loaded program without sending it anywhere, and reads what the program decided
+//! (BPF_PROG_TEST_RUN). Tests and measurements use this.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const IFINDEX: usize = 40;
 const CB: usize = 48;
 const GSO_SIZE: usize = 176;
 const CONTEXT: usize = 192;
-/// Bytes by which a packet may come back longer: an answer quotes it behind headers of its own.
+/// How much a packet may grow, in bytes. An ICMP error adds its own headers to the quoted packet.
 const GROWTH: usize = 512;
 
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub enum Verdict {
     Drop(DropReason),
 }
 
-/// What came of a packet.
+/// The result of a test run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TestOutcome {
     pub verdict: Verdict,

@@ -1,16 +1,17 @@
-//! Reads and writes IPv4 headers, and detects malformed ones. Chooses the type and code of ICMP errors. Recognizes loopback, multicast
-//! and broadcast addresses. `bin/datapath/reply.rs` decides when an ICMP error is sent.
+//! Reads and writes IPv4 headers, and detects malformed ones. Chooses the type and code of ICMP errors.
+//! Recognizes loopback, multicast and broadcast addresses. `bin/datapath/reply.rs` decides when an ICMP error
+//! is sent.
 
 use skep_ebpf_common::Address;
 
-use super::{Cause, Complaint, Ip};
+use super::{IcmpError, Ip, QuotedHeader};
 use crate::checksum::{finish, sum};
 use crate::headers::{
     ETHERTYPE_IPV4, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMP,
     ICMP_ECHO_REPLY, ICMP_ECHO_REQUEST, ICMP_PARAMETER, ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE, TCP, Tuple,
     UDP,
 };
-use crate::packet::{L3, Packet, Refused};
+use crate::packet::{AccessError, L3, Packet};
 
 const CHECKSUM: usize = 10;
 
@@ -52,13 +53,13 @@ impl Ip for u32 {
 
     /// RFC 1122, 3.2.1.3.
     #[inline(always)]
-    fn is_of_one_host(self) -> bool {
+    fn is_host_local(self) -> bool {
         let first = self.to_ne_bytes()[0];
         first == 0 || first == 127
     }
 
     #[inline(always)]
-    fn is_of_many(self) -> bool {
+    fn is_multicast(self) -> bool {
         self.to_ne_bytes()[0] >= 224
     }
 
@@ -103,30 +104,35 @@ impl Ip for u32 {
     }
 
     #[inline(always)]
-    fn cause<P: Packet>(packet: &P, start: usize, answer: &mut Tuple<Self>) -> Option<Cause> {
+    fn quoted_header<P: Packet>(
+        packet: &P,
+        start: usize,
+        response: &mut Tuple<Self>,
+    ) -> Option<QuotedHeader> {
         let b: [u8; 20] = packet.load(start).ok()?;
         let header = (b[0] & 0x0f) << 2;
         let later_fragment = u16::from_be_bytes([b[6], b[7]]) & 0x1fff != 0;
         if b[0] >> 4 != 4 || header < 20 || later_fragment || !matches!(b[9], TCP | UDP) {
-            return Some(Cause {
+            return Some(QuotedHeader {
                 protocol: b[9],
                 header: 0,
             });
         }
-        answer.destination_be = u32::from_ne_bytes([b[12], b[13], b[14], b[15]]);
-        answer.source_be = u32::from_ne_bytes([b[16], b[17], b[18], b[19]]);
-        Some(Cause {
+        response.destination_be = u32::from_ne_bytes([b[12], b[13], b[14], b[15]]);
+        response.source_be = u32::from_ne_bytes([b[16], b[17], b[18], b[19]]);
+        Some(QuotedHeader {
             protocol: b[9],
             header,
         })
     }
 
-    /// Unreachable: the port, or too big and not to be fragmented (RFC 1191).
+    /// Both errors are "destination unreachable": code 3 for the port, and code 4 for "fragmentation needed"
+    /// (RFC 1191).
     #[inline(always)]
-    fn complain(complaint: Complaint) -> [u8; 8] {
-        match complaint {
-            Complaint::Port => [ICMP_UNREACHABLE, 3, 0, 0, 0, 0, 0, 0],
-            Complaint::TooBig(mtu) => {
+    fn error_header(error: IcmpError) -> [u8; 8] {
+        match error {
+            IcmpError::Port => [ICMP_UNREACHABLE, 3, 0, 0, 0, 0, 0, 0],
+            IcmpError::TooBig(mtu) => {
                 let [.., high, low] = mtu.to_be_bytes();
                 [ICMP_UNREACHABLE, 4, 0, 0, 0, 0, high, low]
             }
@@ -140,7 +146,7 @@ impl Ip for u32 {
         length: u16,
         source: &Self,
         destination: &Self,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         let mut h = [0_u8; 20];
         h[0] = 0x45;
         [h[2], h[3]] = (20 + length).to_be_bytes();
@@ -154,7 +160,11 @@ impl Ip for u32 {
     }
 
     #[inline(always)]
-    fn turn<P: Packet>(packet: &mut P, source: &Self, destination: &Self) -> Result<(), Refused> {
+    fn swap_addresses<P: Packet>(
+        packet: &mut P,
+        source: &Self,
+        destination: &Self,
+    ) -> Result<(), AccessError> {
         let [d0, d1, d2, d3] = destination.to_ne_bytes();
         let [s0, s1, s2, s3] = source.to_ne_bytes();
         packet.store(L3 + Self::SOURCE, &[d0, d1, d2, d3, s0, s1, s2, s3])
@@ -167,18 +177,18 @@ impl Ip for u32 {
         from: &Self,
         to: &Self,
         udp: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         packet.replace_l4_address(field, *from, *to, udp)
     }
 
     #[inline(always)]
-    fn replace<P: Packet>(packet: &mut P, offset: usize, from: &Self, to: &Self) -> Result<(), Refused> {
+    fn replace<P: Packet>(packet: &mut P, offset: usize, from: &Self, to: &Self) -> Result<(), AccessError> {
         packet.replace_l3(L3 + CHECKSUM, *from, *to)?;
         packet.store(L3 + offset, &to.to_ne_bytes())
     }
 
-    /// The sum over an IP header does not change when an address and the header's own checksum change together, so the ICMP
-    /// checksum stays.
+    /// The sum over an IP header does not change when an address and the header's own checksum change
+    /// together, so the ICMP checksum stays.
     #[inline(always)]
     fn replace_quoted<P: Packet>(
         packet: &mut P,
@@ -187,7 +197,7 @@ impl Ip for u32 {
         offset: usize,
         from: &Self,
         to: &Self,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         packet.replace_l3(start + CHECKSUM, *from, *to)?;
         packet.store(start + offset, &to.to_ne_bytes())
     }

@@ -1,23 +1,24 @@
-//! Reads and writes IPv6 headers, and limits their extension headers. Chooses the type and code of ICMPv6 errors. Recognizes loopback
-//! and multicast addresses. `bin/datapath/reply.rs` decides when an ICMP error is sent.
+//! Reads and writes IPv6 headers, and limits their extension headers. Chooses the type and code of ICMPv6
+//! errors. Recognizes loopback and multicast addresses. `bin/datapath/reply.rs` decides when an ICMP error is
+//! sent.
 
 use skep_ebpf_common::Address;
 
-use super::{Cause, Complaint, Ip};
+use super::{IcmpError, Ip, QuotedHeader};
 use crate::headers::{
     ETHERTYPE_IPV6, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMPV6,
     TCP, Tuple, UDP,
 };
-use crate::packet::{L3, Packet, Refused};
+use crate::packet::{AccessError, L3, Packet};
 
-/// Extension headers that lead on to another one.
+/// The extension headers that the parser skips.
 const HOP_BY_HOP: u8 = 0;
 const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const DESTINATION_OPTIONS: u8 = 60;
-/// Extension headers that a packet may have. Honest ones have two at most.
+/// The max number of extension headers. Normal packets have at most two.
 const MAX_EXTENSIONS: usize = 4;
-/// Furthest place of a transport header in a frame.
+/// The max offset of the transport header in a frame.
 const MAX_L4: u16 = 200;
 
 const UNREACHABLE: u8 = 1;
@@ -25,7 +26,7 @@ const TOO_BIG: u8 = 2;
 const TIME_EXCEEDED: u8 = 3;
 const PARAMETER: u8 = 4;
 
-/// Goes on from header to header until the transport's. `None`: cut off, or endless.
+/// Skips the extension headers. Returns `None` if they are truncated or exceed the limits.
 #[inline(always)]
 fn walk<P: Packet>(packet: &P, headers: &mut Headers<Address>) -> Option<()> {
     for _ in 0..=MAX_EXTENSIONS {
@@ -99,15 +100,15 @@ impl Ip for Address {
         a ^ b ^ c ^ d
     }
 
-    /// `::`, `::1`, and IPv4 addresses in their mapped form, which tables take for the real ones.
+    /// Matches `::`, `::1` and IPv4-mapped addresses. The maps would mistake the latter for IPv4 addresses.
     #[inline(always)]
-    fn is_of_one_host(self) -> bool {
+    fn is_host_local(self) -> bool {
         let [a, b, c, d] = self.words_be;
         a == 0 && b == 0 && (c == 0xffff_u32.to_be() || (c == 0 && u32::from_be(d) <= 1))
     }
 
     #[inline(always)]
-    fn is_of_many(self) -> bool {
+    fn is_multicast(self) -> bool {
         self.words_be[0].to_ne_bytes()[0] == 0xff
     }
 
@@ -127,14 +128,14 @@ impl Ip for Address {
             ..Headers::default()
         };
         packet
-            .load_long_address(L3 + Self::SOURCE, &mut headers.source_be)
+            .load_ipv6_address(L3 + Self::SOURCE, &mut headers.source_be)
             .ok()?;
         packet
-            .load_long_address(L3 + Self::DESTINATION, &mut headers.destination_be)
+            .load_ipv6_address(L3 + Self::DESTINATION, &mut headers.destination_be)
             .ok()?;
         walk(packet, headers)?;
-        // The receiver cuts off the bytes of a frame that lie behind the packet's end. It would then take other ports than those that
-        // were checked and translated here, from the next fragment (RFC 7112).
+        // The ports must be within the packet's stated length. Otherwise, the receiver discards them and
+        // takes unchecked ports from the next fragment (RFC 7112).
         let has_ports = usize::from(headers.l4) + 8 <= L3 + usize::from(headers.length);
         (has_ports || headers.form != FORM_FIRST_FRAGMENT).then_some(())
     }
@@ -145,36 +146,40 @@ impl Ip for Address {
     }
 
     #[inline(always)]
-    fn cause<P: Packet>(packet: &P, start: usize, answer: &mut Tuple<Self>) -> Option<Cause> {
+    fn quoted_header<P: Packet>(
+        packet: &P,
+        start: usize,
+        response: &mut Tuple<Self>,
+    ) -> Option<QuotedHeader> {
         let b: [u8; 8] = packet.load(start).ok()?;
-        let mut cause = Cause {
+        let mut quoted_header = QuotedHeader {
             protocol: b[6],
             header: 0,
         };
         if b[0] >> 4 == 6 && matches!(b[6], TCP | UDP) {
-            cause.header = 40;
+            quoted_header.header = 40;
             packet
-                .load_long_address(start + Self::SOURCE, &mut answer.destination_be)
+                .load_ipv6_address(start + Self::SOURCE, &mut response.destination_be)
                 .ok()?;
             packet
-                .load_long_address(start + Self::DESTINATION, &mut answer.source_be)
+                .load_ipv6_address(start + Self::DESTINATION, &mut response.source_be)
                 .ok()?;
         }
-        Some(cause)
+        Some(quoted_header)
     }
 
     #[inline(always)]
-    fn complain(complaint: Complaint) -> [u8; 8] {
-        match complaint {
-            Complaint::Port => [UNREACHABLE, 4, 0, 0, 0, 0, 0, 0],
-            Complaint::TooBig(mtu) => {
+    fn error_header(error: IcmpError) -> [u8; 8] {
+        match error {
+            IcmpError::Port => [UNREACHABLE, 4, 0, 0, 0, 0, 0, 0],
+            IcmpError::TooBig(mtu) => {
                 let m = mtu.to_be_bytes();
                 [TOO_BIG, 0, 0, 0, m[0], m[1], m[2], m[3]]
             }
         }
     }
 
-    /// With the hop limit that neighbour discovery asks for (RFC 4861, 7.1).
+    /// Uses the hop limit 255, which neighbour discovery requires (RFC 4861, 7.1).
     #[inline(always)]
     fn write_header<P: Packet>(
         packet: &mut P,
@@ -182,17 +187,21 @@ impl Ip for Address {
         length: u16,
         source: &Self,
         destination: &Self,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         let l = length.to_be_bytes();
         packet.store(L3, &[0x60, 0, 0, 0, l[0], l[1], protocol, 255])?;
-        packet.store_long_address(L3 + Self::SOURCE, source)?;
-        packet.store_long_address(L3 + Self::DESTINATION, destination)
+        packet.store_ipv6_address(L3 + Self::SOURCE, source)?;
+        packet.store_ipv6_address(L3 + Self::DESTINATION, destination)
     }
 
     #[inline(always)]
-    fn turn<P: Packet>(packet: &mut P, source: &Self, destination: &Self) -> Result<(), Refused> {
-        packet.store_long_address(L3 + Self::SOURCE, destination)?;
-        packet.store_long_address(L3 + Self::DESTINATION, source)
+    fn swap_addresses<P: Packet>(
+        packet: &mut P,
+        source: &Self,
+        destination: &Self,
+    ) -> Result<(), AccessError> {
+        packet.store_ipv6_address(L3 + Self::SOURCE, destination)?;
+        packet.store_ipv6_address(L3 + Self::DESTINATION, source)
     }
 
     #[inline(always)]
@@ -202,13 +211,13 @@ impl Ip for Address {
         from: &Self,
         to: &Self,
         udp: bool,
-    ) -> Result<(), Refused> {
-        packet.replace_l4_long_address(field, from, to, udp)
+    ) -> Result<(), AccessError> {
+        packet.replace_l4_ipv6_address(field, from, to, udp)
     }
 
     #[inline(always)]
-    fn replace<P: Packet>(packet: &mut P, offset: usize, _from: &Self, to: &Self) -> Result<(), Refused> {
-        packet.replace_long_address(L3 + offset, to)
+    fn replace<P: Packet>(packet: &mut P, offset: usize, _from: &Self, to: &Self) -> Result<(), AccessError> {
+        packet.replace_ipv6_address(L3 + offset, to)
     }
 
     #[inline(always)]
@@ -219,9 +228,9 @@ impl Ip for Address {
         offset: usize,
         from: &Self,
         to: &Self,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         packet.replace_l4_data(icmp_checksum, from, to)?;
-        packet.store_long_address(start + offset, to)
+        packet.store_ipv6_address(start + offset, to)
     }
 }
 
@@ -299,10 +308,10 @@ mod tests {
 
     #[test]
     fn mapped_addresses_are_no_addresses_of_packets() {
-        assert!(Address::v4(0x0100_000a).is_of_one_host());
+        assert!(Address::v4(0x0100_000a).is_host_local());
         let address = |last: u32| Address {
             words_be: [0, 0, 0, last.to_be()],
         };
-        assert!(address(0).is_of_one_host() && address(1).is_of_one_host() && !address(2).is_of_one_host());
+        assert!(address(0).is_host_local() && address(1).is_host_local() && !address(2).is_host_local());
     }
 }

@@ -30,7 +30,7 @@ impl Health {
         match mark {
             MARK_GONE => Self::Gone,
             MARK_SILENT => Self::Silent,
-            faded_s if now_s < faded_s => Self::Recovering,
+            recovered_s if now_s < recovered_s => Self::Recovering,
             _ => Self::Up,
         }
     }
@@ -90,7 +90,8 @@ pub trait Node {
     fn has_flow(&mut self, task: u32) -> bool;
     /// Calls [`Node::has_flow`] for all local tasks, until one has the flow.
     fn scan(&mut self) -> bool;
-    /// Whether [`Node::has_flow`] has seen a task that is not draining and can accept the flow. The first such task gets the flow.
+    /// Whether [`Node::has_flow`] has seen a task that is not draining and can accept the flow. The first
+    /// such task gets the flow.
     fn can_open(&self) -> bool;
 
     fn route(&mut self) -> Option<RouteValue>;

@@ -1,8 +1,9 @@
-//! The entry node's search for a flow that has no route yet. The packet visits each node that was in the flow's row during the last
-//! [`skep_ebpf_common::SETTLE_TIME_S`] seconds, and returns to the entry node after each miss.
+//! The entry node's search for a flow that has no route yet. The packet visits each node that was in the
+//! flow's row during the last [`skep_ebpf_common::SETTLE_TIME_S`] seconds, and returns to the entry node
+//! after each miss.
 //!
-//! With rendezvous hashing, the n-th task enters a given row with a probability of `COLUMNS / n`. The number of visits therefore grows
-//! only with the logarithm of the factor by which the service grew.
+//! With rendezvous hashing, the n-th task enters a given row with a probability of `COLUMNS / n`. The number
+//! of visits therefore grows only with the logarithm of the factor by which the service grew.
 
 use skep_ebpf_common::{COLUMNS, is_recent};
 
@@ -25,7 +26,8 @@ pub mod phase {
     pub const OPEN: u8 = 6;
     /// As `OPEN`, for silent nodes. Their tasks probably run, but no agent would report a failure.
     pub const OPEN_SILENT: u8 = 7;
-    /// No node of the row accepted the flow. The first node chooses a task by its own list, which may be newer.
+    /// No node of the row accepted the flow. The first node chooses a task by its own list, which may be
+    /// newer.
     pub const DELEGATE: u8 = 8;
 }
 
@@ -37,7 +39,8 @@ pub trait History: Node {
     fn has_affinity_changed(&self) -> bool;
     /// Whether the node is still a member of the swarm.
     fn is_member(&self, node: u32) -> bool;
-    /// Ranks the tasks of `version`, for the flow's row or its `other` row. Returns `false` if the rate limit is exceeded.
+    /// Ranks the tasks of `version`, for the flow's row or its `other` row. Returns `false` if the rate limit
+    /// is exceeded.
     fn rank(&mut self, version: u32, other: bool) -> bool;
     /// The node in a column of the last ranking, or 0.
     fn ranked_node(&self, column: usize) -> u32;
@@ -45,7 +48,8 @@ pub trait History: Node {
     fn last_eviction(&mut self, version: u32) -> u32;
 }
 
-/// Moves the cursor to its next position. Leaves the action at [`Action::Miss`] if there is no node to visit at that position.
+/// Moves the cursor to its next position. Leaves the action at [`Action::Miss`] if there is no node to visit
+/// at that position.
 #[inline(always)]
 pub fn step<N: History>(node: &mut N) {
     node.state().hop = 1;
@@ -152,7 +156,8 @@ fn step_open<N: History>(node: &mut N) {
     }
 }
 
-/// TCP retransmits a dropped packet, and the route exists by then. A datagram opens a flow, or a flood would block all new flows.
+/// TCP retransmits a dropped packet, and the route exists by then. A datagram opens a flow, or a flood would
+/// block all new flows.
 #[inline(always)]
 fn throttle<N: History>(node: &mut N) {
     if node.packet() == Packet::Datagram {
@@ -175,7 +180,8 @@ fn next_column<N: History>(node: &mut N) -> usize {
     usize::from(cursor.column)
 }
 
-/// Limits the CPU time that the searches on one CPU spend on ranking, because anybody can send packets of unknown flows.
+/// Limits the CPU time that the searches on one CPU spend on ranking, because anybody can send packets of
+/// unknown flows.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 pub struct Budget {

@@ -1,5 +1,5 @@
-//! Tests the rules for sockets of a node's own processes. Covers connecting to published ports, binding these ports, and remembering
-//! the address that was dialed.
+//! Tests the rules for sockets of a node's own processes. Covers connecting to published ports, binding these
+//! ports, and remembering the address that was dialed.
 
 use super::*;
 use proptest::prelude::*;
@@ -11,18 +11,22 @@ const OWN: [u8; 4] = [192, 0, 2, 1];
 const BRIDGE: [u8; 4] = [172, 17, 0, 1];
 const FLOATING: [u8; 4] = [192, 0, 2, 50];
 
-/// Port 80 is published everywhere, 81 on the floating address alone, 53 everywhere; 127.0.0.53 answers DNS itself.
+/// Port 80 is published everywhere, 81 on the floating address alone, 53 everywhere; 127.0.0.53 answers DNS
+/// itself.
 struct Fake;
 
 impl Node for Fake {
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue> {
-        let (stand_in_be, outside) = match address.to_v4().map(u32::to_ne_bytes)? {
+        let (placeholder_be, outside) = match address.to_v4().map(u32::to_ne_bytes)? {
             OWN => (MESH, 1),
             BRIDGE => (MESH, 0),
             FLOATING => (DEDICATED, 1),
             _ => return None,
         };
-        Some(LocalAddressValue { stand_in_be, outside })
+        Some(LocalAddressValue {
+            placeholder_be,
+            outside,
+        })
     }
 
     fn mesh_address(&mut self) -> u32 {
@@ -107,19 +111,20 @@ fn published_ports_are_nobody_elses() {
 }
 
 proptest! {
-    /// As long as no more destinations are in use than there are slots, each answer comes from what was dialed last for it.
+    /// As long as no more destinations are in use than there are slots, each answer comes from what was
+    /// dialed last for it.
     #[test]
     fn what_was_dialed_is_recalled(dialed in proptest::collection::vec((0_u8..=255, 0_u16..DIALED_SLOTS as u16), 1..40)) {
         let mut value = DialedValue::default();
         let mut model = [None; DIALED_SLOTS];
         for (last, port) in dialed {
             let address = v4([127, 0, 0, last]);
-            remember(&mut value, &address, MESH, port.to_be());
+            record_destination(&mut value, &address, MESH, port.to_be());
             model[usize::from(port)] = Some(address);
         }
         for (port, expected) in (0_u16..).zip(model) {
-            prop_assert_eq!(recall(&value, MESH, port.to_be()), expected);
-            prop_assert_eq!(recall(&value, DEDICATED, port.to_be()), None);
+            prop_assert_eq!(original_destination(&value, MESH, port.to_be()), expected);
+            prop_assert_eq!(original_destination(&value, DEDICATED, port.to_be()), None);
         }
     }
 }
@@ -128,8 +133,11 @@ proptest! {
 fn the_oldest_destination_makes_room() {
     let mut value = DialedValue::default();
     for port in 0..=DIALED_SLOTS as u16 {
-        remember(&mut value, &v4(OWN), MESH, port);
+        record_destination(&mut value, &v4(OWN), MESH, port);
     }
-    assert_eq!(recall(&value, MESH, 0), None);
-    assert_eq!(recall(&value, MESH, DIALED_SLOTS as u16), Some(v4(OWN)));
+    assert_eq!(original_destination(&value, MESH, 0), None);
+    assert_eq!(
+        original_destination(&value, MESH, DIALED_SLOTS as u16),
+        Some(v4(OWN))
+    );
 }

@@ -1,5 +1,5 @@
-//! Tests address translation. Translating a packet and reversing the translation must give the original packet. Checksums must stay
-//! correct, and broken packets must do no harm.
+//! Tests address translation. Translating a packet and reversing the translation must give the original
+//! packet. Checksums must stay correct, and broken packets must do no harm.
 
 extern crate std;
 
@@ -83,7 +83,8 @@ fn long_ip(protocol: u8, tuple: &Tuple<Address>, transport: &[u8]) -> Vec<u8> {
 fn long_valid(packet: &MemoryPacket) -> bool {
     let ip = &packet.0[L3..];
     let addresses = sum(&ip[8..40], 0);
-    let (protocol, transport) = (u32::from(ip[6]), &ip[40..]);
+    let protocol = u32::from(ip[6]);
+    let transport = &ip[40..];
     fold(sum(transport, addresses + protocol + transport.len() as u32)) == 0xffff
 }
 

@@ -560,15 +560,15 @@ fn programs_stay_small() {
 }
 
 #[test]
-fn only_the_knock_of_another_node_is_sent_back() {
+fn only_the_echo_of_another_node_is_sent_back() {
     let mut lab = lab();
-    let knock = Frame {
-        payload: KNOCK.to_vec(),
+    let echo_request = Frame {
+        payload: ECHO_PAYLOAD.to_vec(),
         source: node_address(2),
         ..client_frame(node_address(1), UDP, 7946)
     };
     let mut send = |change: fn(&mut Frame)| {
-        let mut frame = knock.clone();
+        let mut frame = echo_request.clone();
         change(&mut frame);
         let packet = TestPacket {
             bytes: &frame.bytes(),
@@ -580,13 +580,13 @@ fn only_the_knock_of_another_node_is_sent_back() {
         outcome.expect("run")
     };
     let back = Frame {
-        source_mac: knock.destination_mac,
-        destination_mac: knock.source_mac,
-        source: knock.destination,
-        destination: knock.source,
-        source_port: knock.destination_port,
-        destination_port: knock.source_port,
-        ..knock.clone()
+        source_mac: echo_request.destination_mac,
+        destination_mac: echo_request.source_mac,
+        source: echo_request.destination,
+        destination: echo_request.source,
+        source_port: echo_request.destination_port,
+        destination_port: echo_request.source_port,
+        ..echo_request.clone()
     };
     let outcome = send(|_| {});
     assert!(matches!(outcome.verdict, Verdict::Redirect { .. }), "{outcome:?}");

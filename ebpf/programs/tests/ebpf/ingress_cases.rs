@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
-use skep_ebpf_common::hash::{STAND_IN_PORTS, stand_in_port};
+use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{Address, HolderValue, LAYOUT};
 use skep_ebpf_loader::*;
 
@@ -324,8 +324,15 @@ fn replies_follow_the_client_when_nobody_says_who_holds() {
     let map = Map::HashMap(MapData::from_pin(pin).expect("pinned"));
     let mut map: HashMap<_, Address, HolderValue> = map.try_into().expect("typed");
     for (address, value) in map.iter().collect::<Result<Vec<_>, _>>().expect("read") {
-        map.insert(address, HolderValue { told_s: 0, ..value }, 0)
-            .expect("write");
+        map.insert(
+            address,
+            HolderValue {
+                updated_s: 0,
+                ..value
+            },
+            0,
+        )
+        .expect("write");
     }
     let outcome = run(&mut lab, Program::Container, &answer);
     assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
@@ -426,12 +433,7 @@ fn a_task_sees_another_port_where_it_could_not_tell_two_flows_apart() {
     let seen = Frame::read(&outcome.bytes);
     let stand_in = |number| {
         let dialed_be = u32::from_ne_bytes(SHARED.octets());
-        u16::from_be(stand_in_port(
-            40_000_u16.to_be(),
-            dialed_be,
-            8081_u16.to_be(),
-            number,
-        ))
+        u16::from_be(snat_port(40_000_u16.to_be(), dialed_be, 8081_u16.to_be(), number))
     };
     assert_eq!((seen.source, seen.source_port), (CLIENT, stand_in(0)));
     // Each reply goes to the port that the client has, from what it dialed there.
@@ -453,15 +455,9 @@ fn a_task_sees_another_port_where_it_could_not_tell_two_flows_apart() {
 fn a_flow_for_which_no_port_is_left_is_reset() {
     let mut lab = lab();
     let dialed_be = u32::from_ne_bytes(SHARED.octets());
-    let stand_ins = (0..STAND_IN_PORTS).map(|number| {
-        u16::from_be(stand_in_port(
-            40_000_u16.to_be(),
-            dialed_be,
-            8081_u16.to_be(),
-            number,
-        ))
-    });
-    for source_port in stand_ins.chain([40_000]) {
+    let placeholders = (0..SNAT_PORTS)
+        .map(|number| u16::from_be(snat_port(40_000_u16.to_be(), dialed_be, 8081_u16.to_be(), number)));
+    for source_port in placeholders.chain([40_000]) {
         let frame = Frame {
             source_port,
             ..client(SHARED, TCP, 8080)

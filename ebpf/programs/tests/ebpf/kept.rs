@@ -36,7 +36,7 @@ fn restart(lab: &mut Lab, change: impl FnOnce(&mut Node)) -> usize {
 
 #[test]
 fn the_same_build_loads_nothing() {
-    for hook in BTreeSet::from([hook_of_kernel(), Hook::Clsact]) {
+    for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
         assert_eq!(restart(&mut lab, |_| {}), 0);
         // A kept program can be attached to a new interface.
@@ -51,7 +51,7 @@ fn the_same_build_loads_nothing() {
 
 #[test]
 fn another_build_constant_or_map_loads_all_programs() {
-    let mut lab = lab(hook_of_kernel());
+    let mut lab = lab(kernel_hook());
     let all = Program::ALL.len();
     assert_eq!(restart(&mut lab, Node::rebuild), all);
     assert_eq!(restart(&mut lab, |node| node.config.control_port += 1), all);

@@ -130,7 +130,7 @@ pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x10
 impl Lab {
     /// `count` nodes 192.0.2.1 and up, and a client beside them.
     pub fn new(count: u32) -> Self {
-        Self::at(count, hook_of_kernel())
+        Self::at(count, kernel_hook())
     }
 
     /// The same with programs attached in this way.
@@ -140,17 +140,17 @@ impl Lab {
 
     /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the programs one by one.
     pub fn beside_a_peer() -> Self {
-        Self::build(2, 1, hook_of_kernel(), 8192, false)
+        Self::build(2, 1, kernel_hook(), 8192, false)
     }
 
     /// One node with a table for this many established flows.
     pub fn with_flows(max_flows: u32) -> Self {
-        Self::build(1, 1, hook_of_kernel(), max_flows, false)
+        Self::build(1, 1, kernel_hook(), max_flows, false)
     }
 
     /// Nodes with a way of their own for encrypted networks. Nothing is encrypted on it here.
     pub fn tunnelled(count: u32) -> Self {
-        Self::build(count, count, hook_of_kernel(), 8192, true)
+        Self::build(count, count, kernel_hook(), 8192, true)
     }
 
     /// The first `opened` nodes have a data plane.
@@ -211,8 +211,8 @@ impl Lab {
         space.ip("link add skep0 type veth peer name skep1");
         space.ip("link set skep0 up");
         space.ip("link set skep1 up");
-        let stand_ins = format!("{}/{STAND_INS_PREFIX}", Ipv4Addr::from(STAND_INS));
-        for destination in [format!("{MESH}/32"), stand_ins] {
+        let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
+        for destination in [format!("{MESH}/32"), placeholders] {
             space.ip(&format!("route add {destination} dev skep0 src {address}"));
         }
         let config = DatapathConfig {

@@ -245,7 +245,7 @@ fn a_whole_life_with_clsact() {
 
 #[test]
 fn a_map_of_another_build_is_refused() {
-    let mut lab = lab(hook_of_kernel());
+    let mut lab = lab(kernel_hook());
     drop(lab.nodes[0].datapath.take());
     let pins = pin_dir(&lab.nodes[0]);
     std::fs::rename(pins.join("NODES"), pins.join("NETWORKS_KEPT")).expect("rename");

@@ -107,7 +107,7 @@ fn memory(lab: &Lab) -> u64 {
 /// Linux 6.1 reports the size of a full map, whatever the map holds. Kernels with tcx report what is in use.
 fn takes_little_memory(lab: &Lab) {
     let bytes = memory(lab);
-    assert!(bytes < 32_000_000 || hook_of_kernel() == Hook::Clsact, "{bytes}");
+    assert!(bytes < 32_000_000 || kernel_hook() == Hook::Clsact, "{bytes}");
 }
 
 fn has_table(lab: &Lab, port: u16) -> bool {

@@ -18,7 +18,7 @@ fn web(tasks: &[(u8, u32)]) -> PublishedEntry {
 
 /// Three nodes; tasks on the first two, port 8080 on all.
 fn mesh() -> Lab {
-    mesh_at(hook_of_kernel())
+    mesh_at(kernel_hook())
 }
 
 fn mesh_at(hook: Hook) -> Lab {

@@ -124,12 +124,12 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
     let mut greedy = many(LIMIT - 16, "192.0.2.102");
     assert_eq!(tables.collect(now()).expect("collect").evicted, 0, "not full yet");
     greedy.extend(many(8, "192.0.2.102"));
-    assert!(!tables.is_pressed(now()).expect("pressure"));
+    assert!(!tables.is_under_pressure(now()).expect("pressure"));
 
     let mut late = many(MORE, "192.0.2.103");
     let asked = now();
     all_live(&mut late);
-    assert!(tables.is_pressed(asked).expect("pressure"));
+    assert!(tables.is_under_pressure(asked).expect("pressure"));
     let report = tables.collect(now()).expect("collect");
     let evicted = MORE + LIMIT / 16;
     assert_eq!(

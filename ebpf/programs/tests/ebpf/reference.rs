@@ -608,6 +608,6 @@ impl Reference {
 
 /// Does the node's own traffic carry this address in place of the one that was dialed?
 fn stands_in(address: Ipv4Addr) -> bool {
-    let prefix = u32::MAX << (32 - u32::from(STAND_INS_PREFIX));
-    address == MESH || u32::from(address) & prefix == u32::from(Ipv4Addr::from(STAND_INS))
+    let prefix = u32::MAX << (32 - u32::from(PLACEHOLDERS_PREFIX));
+    address == MESH || u32::from(address) & prefix == u32::from(Ipv4Addr::from(PLACEHOLDERS))
 }

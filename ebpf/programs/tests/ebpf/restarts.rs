@@ -230,7 +230,7 @@ fn established(lab: &mut Lab) -> u64 {
 
 #[test]
 fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
-    for hook in BTreeSet::from([hook_of_kernel(), Hook::Clsact]) {
+    for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
         let mut streams = quiet(&lab);
         let before = established(&mut lab);
@@ -295,7 +295,7 @@ fn programs(node: &Node) -> Vec<u32> {
 #[test]
 fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
     for newer in [0, 1] {
-        let mut lab = lab(hook_of_kernel());
+        let mut lab = lab(kernel_hook());
         let mut streams = quiet(&lab);
         let before = programs(&lab.nodes[0]);
         kill_all(&mut lab);
@@ -347,7 +347,7 @@ fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
 
 #[test]
 fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
-    let mut lab = lab(hook_of_kernel());
+    let mut lab = lab(kernel_hook());
     let streams = quiet(&lab);
     let is_elsewhere = |stream: &TcpStream| stream.peer_addr().is_ok_and(|to| to.port() == ELSEWHERE);
     let (mut elsewhere, mut others): (Vec<TcpStream>, Vec<TcpStream>) =
@@ -386,7 +386,7 @@ fn cut(mut stream: TcpStream) {
 
 #[test]
 fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
-    let mut lab = lab(hook_of_kernel());
+    let mut lab = lab(kernel_hook());
     lab.tables.published.push(PublishedEntry {
         target_port: SERVICE,
         ..published(BOTH, [(ingress(10), 1), (ingress(11), 2)])
@@ -440,7 +440,7 @@ fn sockets(task: &Space, wanted: &str) -> usize {
 
 #[test]
 fn a_node_that_was_taken_for_dead_hears_the_last_acknowledgements() {
-    let mut lab = lab(hook_of_kernel());
+    let mut lab = lab(kernel_hook());
     let streams = quiet(&lab);
     let mut liveness = lab.nodes[0].liveness();
     liveness.mark(2, false).expect("mark");

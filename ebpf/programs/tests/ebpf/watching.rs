@@ -28,7 +28,7 @@ fn send(lab: &mut Lab, program: Program, ifindex: u32, frame: &Frame) -> TestOut
         .expect("a test run")
 }
 
-fn read(watch: &mut Watch) -> Vec<Seen> {
+fn read(watch: &mut Watch) -> Vec<FlowSample> {
     let mut all = Vec::new();
     watch.read(|seen| all.push(seen)).expect("the next piece of time");
     all

@@ -73,8 +73,8 @@ fn items() -> Items {
     items
 }
 
-fn seen(source: &str, destination: &str, network: u32) -> Seen {
-    Seen {
+fn seen(source: &str, destination: &str, network: u32) -> FlowSample {
+    FlowSample {
         ends: Some((source.parse().unwrap(), destination.parse().unwrap())),
         task: None,
         network,
@@ -88,7 +88,7 @@ fn seen(source: &str, destination: &str, network: u32) -> Seen {
     }
 }
 
-fn one(seen: Seen) -> Flow {
+fn one(seen: FlowSample) -> Flow {
     let mut sums = Sums::default();
     sums.add(seen.clone());
     sums.add(seen);
@@ -100,7 +100,7 @@ fn one(seen: Seen) -> Flow {
 
 #[test]
 fn a_container_calls_a_service() {
-    let flow = one(Seen {
+    let flow = one(FlowSample {
         task: Some("10.0.1.10:5432".parse().unwrap()),
         ..seen("10.0.1.11:4000", "10.0.1.2:5432", 4097)
     });
@@ -119,7 +119,7 @@ fn a_container_calls_a_service() {
 
 #[test]
 fn a_refusal_names_the_service_and_the_reason() {
-    let flow = one(Seen {
+    let flow = one(FlowSample {
         dropped: Some(DropReason::NoBackend),
         ..seen("10.0.1.10:4000", "10.0.1.2:80", 4097)
     });
@@ -132,7 +132,7 @@ fn a_refusal_names_the_service_and_the_reason() {
 
 #[test]
 fn a_port_where_nobody_listens_is_told_as_the_call() {
-    let flow = one(Seen {
+    let flow = one(FlowSample {
         refuses: true,
         ..seen("10.0.1.10:5433", "10.0.1.11:4000", 4097)
     });
@@ -144,7 +144,7 @@ fn a_port_where_nobody_listens_is_told_as_the_call() {
 #[test]
 fn who_is_in_another_network_has_a_name_too() {
     let to_db = |dropped| {
-        let flow = one(Seen {
+        let flow = one(FlowSample {
             dropped,
             ..seen("10.0.2.9:4000", "10.0.1.10:5432", 4098)
         });
@@ -161,7 +161,7 @@ fn clients_of_published_ports_are_strangers_or_nodes() {
     let flow = one(seen("198.51.100.7:4000", "192.0.2.1:8080", 4096));
     assert_eq!((flow.to.service.as_str(), flow.to.node.as_str()), ("web", "n1"));
     assert_eq!((flow.from.node.as_str(), flow.network.as_str()), ("", ""));
-    let own = one(Seen {
+    let own = one(FlowSample {
         entry: 2,
         ..seen("169.254.1.1:4000", "169.254.1.1:8080", 4096)
     });
@@ -170,7 +170,7 @@ fn clients_of_published_ports_are_strangers_or_nodes() {
 
 #[test]
 fn questions_for_mac_addresses_are_not_shown() {
-    let arp = |dropped| Seen {
+    let arp = |dropped| FlowSample {
         ends: None,
         dropped,
         ..seen("10.0.1.10:0", "10.0.1.2:0", 4097)

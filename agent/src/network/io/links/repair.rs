@@ -10,7 +10,7 @@ use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::LinkUnspec;
-use skep_ebpf_loader::{GATEWAY_MAC, STAND_INS, STAND_INS_PREFIX};
+use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 
 use super::{LinkError, Links, change, set_node_sysctls};
 use crate::network::core::fixed::MESH_ADDRESS;
@@ -22,8 +22,8 @@ use crate::network::io::sysctl;
 const MESH_PREFIXES: [Ipv4Net; 2] = [
     Ipv4Net::new_assert(MESH_ADDRESS, 32),
     Ipv4Net::new_assert(
-        Ipv4Addr::from_bits(u32::from_be_bytes(STAND_INS)),
-        STAND_INS_PREFIX,
+        Ipv4Addr::from_bits(u32::from_be_bytes(PLACEHOLDERS)),
+        PLACEHOLDERS_PREFIX,
     ),
 ];
 

@@ -1,5 +1,5 @@
-//! Tests the computed contents of the eBPF maps. The cases include draining tasks, VIPs whose tasks are not known yet, IPv4 together
-//! with IPv6, ingress addresses and unknown networks.
+//! Tests the computed contents of the eBPF maps. The cases include draining tasks, VIPs whose tasks are not
+//! known yet, IPv4 together with IPv6, ingress addresses and unknown networks.
 
 use super::*;
 use crate::tables::{IngressEntry, LocalEndpoint, ServiceEntry, UplinkEntry};
@@ -50,8 +50,8 @@ fn network(subnet: &str, gateway: IpAddr) -> NetworkEntry {
     }
 }
 
-fn made(tables: &Tables, held: &BTreeMap<EndpointKey, EndpointValue>) -> Contents {
-    contents(tables, held, &BTreeMap::new())
+fn made(tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) -> Contents {
+    contents(tables, actual, &BTreeMap::new())
 }
 
 #[test]
@@ -100,13 +100,16 @@ fn each_family_has_its_records_and_one_mac_address() {
     }
     let contents = made(&both, &BTreeMap::new());
     assert_eq!(contents.networks[&4097].gateway, address(ip(1)));
-    assert_eq!(contents.networks[&(4097 | SIDE_V6)].gateway, address(v6(1)));
+    assert_eq!(contents.networks[&(4097 | KEY_V6)].gateway, address(v6(1)));
     let tail = u32::from_ne_bytes([10, 0, 1, 3]);
-    for (side, ip) in [(0, ip(3)), (SIDE_V6, v6(3))] {
-        let interface = contents.interfaces[&(7 | side)];
+    for (key_bit, ip) in [(0, ip(3)), (KEY_V6, v6(3))] {
+        let interface = contents.interfaces[&(7 | key_bit)];
         assert_eq!((interface.ingress, interface.mac_tail), (address(ip), tail));
-        let site = contents.networks[&(4097 | side)];
-        assert_eq!((interface.address, interface.site), (address(ip), site));
+        let network_config = contents.networks[&(4097 | key_bit)];
+        assert_eq!(
+            (interface.address, interface.network_config),
+            (address(ip), network_config)
+        );
         let endpoint = contents.endpoints[&key(4097, ip)];
         assert_eq!(endpoint.mac_tail, tail);
         assert!(endpoint.flags & ENDPOINT_ENCRYPTED != 0);
@@ -151,6 +154,6 @@ fn nothing_is_sent_into_an_unknown_network_nor_taken_in_clear_text() {
     let mut unknown = tables(vec![ip(3)]);
     unknown.networks.clear();
     let contents = made(&unknown, &BTreeMap::new());
-    assert_eq!(contents.interfaces[&7].site, NOWHERE);
+    assert_eq!(contents.interfaces[&7].network_config, UNKNOWN_NETWORK);
     assert!(contents.endpoints[&key(4097, ip(3))].flags & ENDPOINT_ENCRYPTED != 0);
 }

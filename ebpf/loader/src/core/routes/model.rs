@@ -1,10 +1,11 @@
-//! A model of a swarm with one published port. It runs the real task selection, history and announcements on in-memory tables.
+//! A model of a swarm with one published port. It runs the real task selection, history and announcements on
+//! in-memory tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_ebpf_common::ranking::Ranking;
-use skep_ebpf_common::{MARK_FADES_S, MARK_GONE, is_recent};
+use skep_ebpf_common::{MARK_GONE, RECOVERY_TIME_S, is_recent};
 use skep_ebpf_programs::mesh::search::{History, phase, step};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
@@ -128,9 +129,9 @@ impl Swarm {
 
     /// Ends all agent outages, and lets all nodes apply the changes and announce their flows.
     pub fn converge(&mut self) {
-        let faded_s = self.now_s() + MARK_FADES_S;
+        let recovered_s = self.now_s() + RECOVERY_TIME_S;
         for mark in self.marks.values_mut().filter(|mark| **mark == MARK_SILENT) {
-            *mark = faded_s;
+            *mark = recovered_s;
         }
         self.sync_all();
         self.delegated.clear();

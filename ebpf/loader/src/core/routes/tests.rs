@@ -118,7 +118,8 @@ impl Scenario {
         max_hops
     }
 
-    /// Whether the search cannot find the flow, so that the flow depends on its announcement. docs/ingress.md lists these cases.
+    /// Whether the search cannot find the flow, so that the flow depends on its announcement. docs/ingress.md
+    /// lists these cases.
     fn needs_route(&self, flow: &Flow) -> bool {
         let is_entry_silent = self.swarm.marks.get(&flow.entry) == Some(&MARK_SILENT);
         self.swarm.delegated.contains(&flow.key) || (is_entry_silent && flow.packet == Packet::Datagram)
@@ -186,8 +187,8 @@ impl Scenario {
     }
 }
 
-/// In lockstep, all nodes apply each change at once, and each packet may have another entry node. Otherwise nodes lag and skip
-/// changes, and entry nodes change only after a round of announcements.
+/// In lockstep, all nodes apply each change at once, and each packet may have another entry node. Otherwise
+/// nodes lag and skip changes, and entry nodes change only after a round of announcements.
 fn run_history(seed: u64, nodes: u32, is_lockstep: bool) {
     let mut scenario = Scenario::new(seed, nodes);
     for _ in 0..40 {

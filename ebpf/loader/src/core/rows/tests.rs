@@ -1,5 +1,6 @@
-//! Tests the rows of a published port's table. Adding, removing or draining a task must not move other tasks' clients. The load must
-//! be even, and the port must survive dead nodes. Also checks the fixed values on which all nodes must agree.
+//! Tests the rows of a published port's table. Adding, removing or draining a task must not move other tasks'
+//! clients. The load must be even, and the port must survive dead nodes. Also checks the fixed values on
+//! which all nodes must agree.
 
 use proptest::prelude::*;
 use skep_ebpf_common::COLUMNS;
@@ -67,7 +68,8 @@ proptest! {
         let mut after = before.clone();
         let gone = after.remove(at % before.len()).task_hash;
         for (old, new) in build(seed, 8, &before).iter().zip(build(seed, 8, &after).iter()) {
-            let (old, new) = (ranks(&before, old), ranks(&after, new));
+            let old = ranks(&before, old);
+            let new = ranks(&after, new);
             if old[0] != gone {
                 prop_assert_eq!(old[0], new[0]);
             }

@@ -1,6 +1,6 @@
-//! Decides whether an outside client may connect to a restricted published port (`skep.ingress.allow`). Nodes of the swarm are always
-//! allowed. So are their containers, whose packets carry their node's address. If a client is not allowed, its new connections are
-//! dropped silently and its open TCP connections are reset.
+//! Decides whether an outside client may connect to a restricted published port (`skep.ingress.allow`). Nodes
+//! of the swarm are always allowed. So are their containers, whose packets carry their node's address. If a
+//! client is not allowed, its new connections are dropped silently and its open TCP connections are reset.
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};
@@ -9,17 +9,17 @@ use skep_ebpf_programs::headers::{FORM_ERROR, TCP, TCP_RST};
 use crate::family::Family;
 use crate::link_layer::is_secondary;
 use crate::maps::{ALLOWED, PEERS};
+use crate::scratch::Scratch;
 use crate::verdict::{Code, UNDECIDED, drop, refuse};
-use crate::work::Work;
 
-/// To be asked on the entry node, for each packet to a port that has a set of clients.
+/// Runs on the entry node, for each packet to a port with an allow list.
 #[inline(never)]
-pub fn check<A: Family>(work: &Work<A>, ifindex: u32) -> Code {
-    let headers = &work.headers;
-    // That of the flow, also if the packet is a router's error about it.
+pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
+    let headers = &scratch.headers;
+    // Use the flow's source, because the packet may be an ICMP error from a router.
     let address = headers.tuple.source_be.address();
     let key = AllowedKey {
-        set: work.published.allowed | A::SIDE,
+        set: scratch.published.allowed | A::KEY_BIT,
         address,
     };
     if ALLOWED.get(Key::new(AllowedKey::BITS, key)).is_some() {

@@ -1,50 +1,56 @@
-//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside for an ingress address that
-//! this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles IPv6.
+//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside
+//! for an ingress address that this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles
+//! IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SourceKey};
-use skep_ebpf_programs::answer::arp_reply;
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::packet::Packet;
 use skep_ebpf_programs::parse;
+use skep_ebpf_programs::response::arp_reply;
 
-use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_of_host, resolver_be};
+use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_host_placeholder, resolver_be};
 use crate::routed::{arp_mac, arp_sender};
+use crate::scratch::Scratch;
 use crate::send::{endpoint_key, into_peer, out_of};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop};
-use crate::work::Work;
 
-/// From a container; `work.network` is the interface's. Probes (sender 0.0.0.0, RFC 5227) and announcements are swallowed: addresses are given out once.
+/// Handles ARP from a container. `scratch.network` must be the interface's network. Probes (RFC 5227) and
+/// announcements are dropped, because addresses cannot conflict.
 #[inline(never)]
-pub fn from_container(skb: &mut Skb, work: &mut Work<u32>) -> Code {
+pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     let Some(arp) = parse::arp(skb) else {
         return drop(DropReason::Malformed);
     };
     let key = SourceKey {
-        container: work.container,
-        address: Address::v4(arp_sender(work.network, arp.sender_mac, arp.sender_be)),
+        container: scratch.container,
+        address: Address::v4(arp_sender(scratch.network, arp.sender_mac, arp.sender_be)),
     };
     // SAFETY: plain numbers.
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
         return drop(DropReason::SpoofedArp);
     };
     let network = source.network;
-    let own = own_mac(work.container, arp.sender_mac, arp.sender_be);
+    let own = own_mac(scratch.container, arp.sender_mac, arp.sender_be);
     if !own {
         return drop(DropReason::SpoofedArp);
     }
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task answers the clients of published ports from its ingress address. Such a client may have any address, also one in a subnet
-    // of the task.
-    let is_for_client = arp.sender_be == work.ingress_be;
-    // A reply may leave by another interface than its address belongs to; then so does the question for its next hop.
-    if !is_for_client && !is_neighbour(network, arp.target_be) && !is_neighbour(work.network, arp.target_be) {
+    // A task answers the clients of published ports from its ingress address. Such a client may have any
+    // address, also one in a subnet of the task.
+    let is_for_client = arp.sender_be == scratch.ingress_be;
+    // A container may send a reply, and thus its ARP request, on an interface that does not have the source
+    // address.
+    if !is_for_client
+        && !is_neighbour(network, arp.target_be)
+        && !is_neighbour(scratch.network, arp.target_be)
+    {
         return drop(DropReason::ArpUnknown);
     }
-    let mac = arp_mac(work.network, arp.target_be);
+    let mac = arp_mac(scratch.network, arp.target_be);
     if skb.store(0, &arp_reply(&arp, mac)).is_err() {
         return drop(DropReason::ReplyFailed);
     }
@@ -52,7 +58,7 @@ pub fn from_container(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     into_peer(skb, ifindex)
 }
 
-/// Has the network such an address? The resolver is in all of them.
+/// Whether the address exists in the network. The resolver exists in every network.
 #[inline(always)]
 fn is_neighbour(network: u32, target_be: u32) -> bool {
     // SAFETY: plain numbers that user space replaces as a whole.
@@ -61,13 +67,13 @@ fn is_neighbour(network: u32, target_be: u32) -> bool {
         || unsafe { NETWORKS.get(network) }.is_some_and(|n| n.gateway == Address::v4(target_be))
 }
 
-/// From the node itself: only the mesh address and its like have a neighbour.
+/// Handles ARP from the node itself. Only the mesh address and the placeholders resolve.
 #[inline(never)]
 pub fn from_host(skb: &mut Skb) -> Code {
     let Some(arp) = parse::arp(skb) else {
         return drop(DropReason::Malformed);
     };
-    if !arp.request || !is_of_host(arp.target_be) {
+    if !arp.request || !is_host_placeholder(arp.target_be) {
         return drop(DropReason::ArpUnknown);
     }
     if skb.store(0, &arp_reply(&arp, GATEWAY_MAC)).is_err() {
@@ -77,8 +83,8 @@ pub fn from_host(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// From the outside. For an ingress address nobody but its holder answers, and only while its lease lasts: a node whose
-/// agent is stopped or dead falls silent, whatever addresses its stack has.
+/// Handles ARP from outside. Only the holder answers for an ingress address, and only during its lease. So a
+/// node without a running agent stops answering, even if its stack still has the address.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     let Some(arp) = parse::arp(skb) else {
@@ -94,11 +100,12 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     if own.flags & OWN_INGRESS == 0 {
         return PASS;
     }
-    let (mac, own_ifindex) = (own.mac, own.ifindex);
+    let mac = own.mac;
+    let own_ifindex = own.ifindex;
     let held = until_ns(arp.target_be) > now_ns();
     let announced = arp.sender_be == arp.target_be;
     if announced && !held {
-        // This node's own neighbour table has to follow.
+        // The stack must see the announcement to update its neighbour table.
         return PASS;
     }
     let ifindex = skb.ifindex();
@@ -111,7 +118,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// Until when this node holds an ingress address; 0: it does not.
+/// The end of this node's lease on an ingress address, or 0.
 #[inline(always)]
 pub fn until_ns<A: Ip>(address_be: A) -> u64 {
     // SAFETY: plain numbers that user space replaces as a whole.
@@ -125,7 +132,8 @@ pub fn now_ns() -> u64 {
     unsafe { bpf_ktime_get_ns() }
 }
 
-/// Is this the MAC of one of the container's own IPv4 addresses? `likely_be`: the one it most probably is.
+/// Whether `mac` derives from one of the container's IPv4 addresses. A match with `likely_be` saves the
+/// look-up.
 #[inline(always)]
 pub fn own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
     if mac[0] != 0x02 || mac[1] != 0x42 {

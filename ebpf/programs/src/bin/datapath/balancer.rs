@@ -12,13 +12,14 @@ use crate::family::Family;
 use crate::global::global;
 use crate::loops::repeat;
 use crate::maps::{NODES, mark, node};
-use crate::work::{NO_PORT, Work};
-use crate::{flow_routes, row, seek};
+use crate::scratch::{NO_PORT, Scratch};
+use crate::{flow_lookup, flow_routes, row};
 
-/// Steps of a search between two visits. A version takes five steps, and only versions that change the row count.
+/// Steps of a search between two visits. A version takes five steps, and only versions that change the row
+/// count.
 const MAX_STEPS: u32 = 4096;
 
-impl<A: Family> Node for Work<A> {
+impl<A: Family> Node for Scratch<A> {
     #[inline(always)]
     fn index(&self) -> u32 {
         node()
@@ -72,12 +73,12 @@ impl<A: Family> Node for Work<A> {
 
     #[inline(always)]
     fn has_flow(&mut self, task: u32) -> bool {
-        seek::at_task(self, task) != 0
+        flow_lookup::at_task(self, task) != 0
     }
 
     #[inline(always)]
     fn scan(&mut self) -> bool {
-        seek::at_all_tasks(self) != 0
+        flow_lookup::at_all_tasks(self) != 0
     }
 
     #[inline(always)]
@@ -107,7 +108,7 @@ impl<A: Family> Node for Work<A> {
     }
 }
 
-impl<A: Family> History for Work<A> {
+impl<A: Family> History for Scratch<A> {
     #[inline(always)]
     fn has_affinity_changed(&self) -> bool {
         self.published.flags & published::AFFINITY_CHANGED != 0
@@ -139,23 +140,23 @@ impl<A: Family> History for Work<A> {
 }
 
 global! {
-    fn visit(work) = visit_this_node
+    fn visit(scratch) = visit_this_node
 }
 
 #[inline(always)]
-fn visit_this_node<A: Family>(work: &mut Work<A>) -> u32 {
-    work.task_port = NO_PORT;
-    mesh::visit(work);
+fn visit_this_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+    scratch.task_port = NO_PORT;
+    mesh::visit(scratch);
     0
 }
 
 global! {
-    fn search(work) = step_to_next_node
+    fn search(scratch) = step_to_next_node
 }
 
 #[inline(always)]
-fn step_to_next_node<A: Family>(work: &mut Work<A>) -> u32 {
-    let shared = &mut *work;
+fn step_to_next_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+    let shared = &mut *scratch;
     repeat(MAX_STEPS, move |_| {
         search::step(shared);
         if shared.mesh.action == Action::Miss {
@@ -164,8 +165,8 @@ fn step_to_next_node<A: Family>(work: &mut Work<A>) -> u32 {
             Break(())
         }
     });
-    if work.mesh.action == Action::Miss {
-        work.mesh.action = Action::Throttle;
+    if scratch.mesh.action == Action::Miss {
+        scratch.mesh.action = Action::Throttle;
     }
     0
 }

@@ -1,6 +1,7 @@
-//! Handles packets from containers. Drops packets with a forged IP or MAC source, and keeps internal networks closed to the outside.
-//! `vip.rs` handles packets to a virtual IP, and `mesh.rs` handles replies to clients of published ports. This file handles packets to
-//! the outside, to the nodes' control ports, to the DNS resolver and to containers on other nodes.
+//! Handles packets from containers. Drops packets with a forged IP or MAC source, and keeps internal networks
+//! closed to the outside. `vip.rs` handles packets to a virtual IP, and `mesh.rs` handles replies to clients
+//! of published ports. This file handles packets to the outside, to the nodes' control ports, to the DNS
+//! resolver and to containers on other nodes.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,
@@ -8,7 +9,7 @@ use skep_ebpf_common::{
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::suspect::suspicion;
+use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::{Family, NEIGHBOUR};
 use crate::headers::{read_headers, translate};
@@ -16,49 +17,49 @@ use crate::maps::{
     ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, PEERS, SOURCES, control_port_be,
     data_port_be, probe_port_be, resolver_be,
 };
+use crate::scratch::{RETURN_PEER, Scratch};
 use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::work::{BACK_PEER, Work};
 use crate::{arp, flows, gwbridge, mesh, routed, send, vip};
 
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
 
-/// `answer_neighbour` answers a container that looks for a neighbour.
+/// `handle_neighbour` handles ARP or neighbour discovery.
 #[inline(always)]
 pub fn run<A: Family>(
     skb: &mut Skb,
-    work: &mut Work<A>,
-    answer_neighbour: impl Fn(&mut Skb, &mut Work<A>) -> Code,
+    scratch: &mut Scratch<A>,
+    handle_neighbour: impl Fn(&mut Skb, &mut Scratch<A>) -> Code,
 ) -> Code {
-    match admit(skb, work) {
+    match admit(skb, scratch) {
         UNDECIDED => {}
-        NEIGHBOUR => return answer_neighbour(skb, work),
-        FOREIGN_SOURCE if A::SIDE == 0 => return routed::from_container(skb, work, FOREIGN_SOURCE),
+        NEIGHBOUR => return handle_neighbour(skb, scratch),
+        FOREIGN_SOURCE if A::KEY_BIT == 0 => return routed::from_container(skb, scratch, FOREIGN_SOURCE),
         code => return code,
     }
-    if !flows::fragment_ports(work) {
+    if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
     }
-    if A::SIDE == 0 && work.headers.destination_be.address() == Address::v4(resolver_be()) {
-        return to_resolver(skb, work);
+    if A::KEY_BIT == 0 && scratch.headers.destination_be.address() == Address::v4(resolver_be()) {
+        return to_resolver(skb, scratch);
     }
-    route(skb, work)
+    route(skb, scratch)
 }
 
-/// Who sends, and may it? Sets headers, container, network and the sender's VIP.
+/// Identifies and validates the sender. Sets the headers, container, network and source VIP in `scratch`.
 #[inline(never)]
-fn admit<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
+fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     // SAFETY, here and below: values are plain numbers that user space replaces as a whole.
-    let Some(interface) = (unsafe { INTERFACES.get(skb.ifindex() | A::SIDE) }) else {
+    let Some(interface) = (unsafe { INTERFACES.get(skb.ifindex() | A::KEY_BIT) }) else {
         return drop(A::unknown(skb.ifindex()));
     };
-    work.container = interface.container;
-    work.network = interface.network;
-    work.ingress_be = A::of(&interface.ingress);
-    work.ingress_network = interface.ingress_network;
-    work.back = BACK_PEER;
+    scratch.container = interface.container;
+    scratch.network = interface.network;
+    scratch.ingress_be = A::of(&interface.ingress);
+    scratch.ingress_network = interface.ingress_network;
+    scratch.return_path = RETURN_PEER;
     let Some(ethernet) = parse::ethernet(skb) else {
         return drop(DropReason::Malformed);
     };
@@ -67,40 +68,45 @@ fn admit<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         ETHERTYPE_ARP => return NEIGHBOUR,
         _ => return drop(DropReason::UnsupportedProtocol),
     }
-    if read_headers(skb, work) == 0 {
+    if read_headers(skb, scratch) == 0 {
         return drop(DropReason::Malformed);
     }
-    let source_be = work.headers.source_be;
-    let destination_be = work.headers.destination_be;
-    if !arp::own_mac(work.container, ethernet.source, source_be.likely_tail(interface)) {
+    let source_be = scratch.headers.source_be;
+    let destination_be = scratch.headers.destination_be;
+    if !arp::own_mac(
+        scratch.container,
+        ethernet.source,
+        source_be.likely_tail(interface),
+    ) {
         return drop(DropReason::SpoofedMac);
     }
-    let kind = A::sort(&work.headers);
+    let kind = A::classify(&scratch.headers);
     if kind != UNDECIDED {
         return kind;
     }
-    let at_home = source_be == A::of(&interface.address);
-    if at_home {
-        work.source_vip_be = A::of(&interface.vip);
-        enter(work, &interface.site);
-    } else if !find_source(work) {
+    let is_primary_source = source_be == A::of(&interface.address);
+    if is_primary_source {
+        scratch.source_vip_be = A::of(&interface.vip);
+        enter(scratch, &interface.network_config);
+    } else if !find_source(scratch) {
         return FOREIGN_SOURCE;
     }
-    if let Some(reason) = suspicion(&work.headers) {
+    if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
-    // Multicast and limited broadcast go nowhere: nothing floods.
-    if destination_be.is_of_many() {
+    // The overlay does not flood multicast or broadcast.
+    if destination_be.is_multicast() {
         return drop(DropReason::UnsupportedProtocol);
     }
     UNDECIDED
 }
 
-/// The resolver's address is the node's, so every port of the node would answer there, and every published port. Only DNS and the
-/// metrics may. That holds on all networks: the others have the node's own addresses, where its firewall and `is_for_control` count.
+/// Allows only DNS and the metrics. The resolver's address belongs to the node, so it would otherwise expose
+/// all the node's ports. This applies to every network. Other traffic must use the node's real addresses,
+/// where the firewall and `is_for_control` apply.
 #[inline(always)]
-fn to_resolver<A: Family>(skb: &mut Skb, work: &Work<A>) -> Code {
-    let headers = &work.headers;
+fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
+    let headers = &scratch.headers;
     let port_be = headers.tuple.destination_port_be;
     let is_dns = port_be == DNS_PORT.to_be();
     let is_open = match headers.protocol {
@@ -122,63 +128,64 @@ fn to_resolver<A: Family>(skb: &mut Skb, work: &Work<A>) -> Code {
     PASS
 }
 
-/// The container sends with the address of another of its interfaces. `false`: with none that it has.
+/// Looks up a source address of another of the container's interfaces. Returns `false` if the container does
+/// not own it.
 #[inline(always)]
-fn find_source<A: Family>(work: &mut Work<A>) -> bool {
+fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let key = SourceKey {
-        container: work.container,
-        address: work.headers.source_be.address(),
+        container: scratch.container,
+        address: scratch.headers.source_be.address(),
     };
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
         return false;
     };
-    work.network = source.network;
-    work.source_vip_be = A::of(&source.vip);
-    let Some(network) = (unsafe { NETWORKS.get(source.network | A::SIDE) }) else {
+    scratch.network = source.network;
+    scratch.source_vip_be = A::of(&source.vip);
+    let Some(network) = (unsafe { NETWORKS.get(source.network | A::KEY_BIT) }) else {
         return false;
     };
-    enter(work, network);
+    enter(scratch, network);
     true
 }
 
-/// Notes what the sender's network means for the packet.
+/// Copies the settings of the sender's network into `scratch`.
 #[inline(always)]
-fn enter<A: Family>(work: &mut Work<A>, network: &NetworkValue) {
-    work.mtu = network.mtu;
-    work.network_flags = network.flags;
-    work.encrypted = network.flags & NETWORK_ENCRYPTED;
-    work.gateway_be = A::of(&network.gateway);
-    work.inside = u32::from(work.headers.destination_be.is_inside(network));
+fn enter<A: Family>(scratch: &mut Scratch<A>, network: &NetworkValue) {
+    scratch.mtu = network.mtu;
+    scratch.network_flags = network.flags;
+    scratch.encrypted = network.flags & NETWORK_ENCRYPTED;
+    scratch.gateway_be = A::of(&network.gateway);
+    scratch.inside = u32::from(scratch.headers.destination_be.is_inside(network));
 }
 
 #[inline(always)]
-fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let flags = work.network_flags;
-    let destination_be = work.headers.destination_be;
-    let inside = work.inside != 0;
+fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let flags = scratch.network_flags;
+    let destination_be = scratch.headers.destination_be;
+    let inside = scratch.inside != 0;
     if flags & NETWORK_INGRESS != 0 {
-        let source_be = work.headers.tuple.source_be;
-        let code = mesh::reply(skb, work, source_be);
+        let source_be = scratch.headers.tuple.source_be;
+        let code = mesh::reply(skb, scratch, source_be);
         if code != UNDECIDED {
             return code;
         }
-    } else if !inside && !work.ingress_be.is_none() && work.headers.protocol == UDP {
-        // A socket bound to no address answers from the one its route suggests, not from the one it was asked at.
-        let network = work.network;
-        let ingress_be = work.ingress_be;
-        work.network = work.ingress_network;
-        let code = mesh::reply(skb, work, ingress_be);
+    } else if !inside && !scratch.ingress_be.is_none() && scratch.headers.protocol == UDP {
+        // A wildcard UDP socket takes its source address from the route, not from the request's destination.
+        let network = scratch.network;
+        let ingress_be = scratch.ingress_be;
+        scratch.network = scratch.ingress_network;
+        let code = mesh::reply(skb, scratch, ingress_be);
         if code != UNDECIDED {
             return code;
         }
-        work.network = network;
+        scratch.network = network;
     }
-    let inside = inside || flags & NETWORK_SUBNETS != 0 && has_endpoint(work.network, destination_be);
-    if inside && destination_be != work.gateway_be {
-        return to_neighbour(skb, work);
+    let inside = inside || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network, destination_be);
+    if inside && destination_be != scratch.gateway_be {
+        return to_neighbour(skb, scratch);
     }
-    if A::SIDE == 0 && routed::has_next_hop(skb) {
-        let code = routed::from_container(skb, work, UNDECIDED);
+    if A::KEY_BIT == 0 && routed::has_next_hop(skb) {
+        let code = routed::from_container(skb, scratch, UNDECIDED);
         if code != UNDECIDED {
             return code;
         }
@@ -186,21 +193,23 @@ fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if flags & NETWORK_INTERNAL != 0 {
         return drop(DropReason::InternalNetwork);
     }
-    if is_for_control(work) {
+    if is_for_control(scratch) {
         return refuse(DropReason::ControlPort);
     }
-    // The host has a route to each of its containers. Isolation must not depend on the firewall, which anybody may flush.
-    let ifindex = send::route(skb, work.headers.source_be, destination_be);
+    // The host has a route to each of its containers. Isolation must not depend on the firewall, which
+    // anybody may flush.
+    let ifindex = send::route(skb, scratch.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
     }
-    // The lookup also fails while the host does not forward IPv6 from this interface. The refusal makes clients try IPv4 at once.
-    if A::SIDE != 0 && (ifindex == 0 || destination_be == work.gateway_be) {
+    // The lookup also fails while the host does not forward IPv6 from this interface. The refusal makes
+    // clients try IPv4 at once.
+    if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
         return refuse(DropReason::NoWayOut);
     }
     skb.set_for_this_host();
-    if ifindex == 0 || destination_be == work.gateway_be {
-        return gwbridge::to_host(skb, work);
+    if ifindex == 0 || destination_be == scratch.gateway_be {
+        return gwbridge::to_host(skb, scratch);
     }
     PASS
 }
@@ -211,59 +220,61 @@ fn has_endpoint<A: Family>(network: u32, address_be: A) -> bool {
     unsafe { ENDPOINTS.get(endpoint_key(network, address_be)) }.is_some()
 }
 
-/// Is it for what nodes say to each other? The data path's port is out of reach wherever it leads: a packet to it leaves with
-/// this node's address, by which other nodes know who may put frames into their networks.
+/// Whether the packet is for a port that nodes use among themselves. The VXLAN port is blocked for every
+/// destination: the packet would leave with this node's address, and other nodes trust VXLAN from that
+/// address.
 #[inline(always)]
-fn is_for_control<A: Family>(work: &Work<A>) -> bool {
-    let port_be = work.headers.tuple.destination_port_be;
-    match work.headers.protocol {
+fn is_for_control<A: Family>(scratch: &Scratch<A>) -> bool {
+    let port_be = scratch.headers.tuple.destination_port_be;
+    match scratch.headers.protocol {
         UDP if port_be == data_port_be() => true,
-        UDP if port_be == probe_port_be() => is_node(work.headers.destination_be),
-        TCP if port_be == control_port_be() => is_node(work.headers.destination_be),
+        UDP if port_be == probe_port_be() => is_node(scratch.headers.destination_be),
+        TCP if port_be == control_port_be() => is_node(scratch.headers.destination_be),
         _ => false,
     }
 }
 
-/// An address of this node, or another node's outer one.
+/// Whether the address is local, or the outer address of another node.
 #[inline(always)]
 fn is_node<A: Family>(address_be: A) -> bool {
     let address = address_be.address();
     unsafe { LOCAL_ADDRESSES.get(address) }.is_some() || unsafe { PEERS.get(address) }.is_some()
 }
 
-/// To another address of the network.
+/// Sends the packet to another address in the same network.
 #[inline(always)]
-fn to_neighbour<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let destination_be = work.headers.destination_be;
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(work.network, destination_be)) }) else {
+fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let destination_be = scratch.headers.destination_be;
+    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
         return drop(DropReason::NoSuchEndpoint);
     };
     if endpoint.kind == ENDPOINT_VIP {
         let backends = endpoint.backends;
-        return vip::forward(skb, work, backends);
+        return vip::forward(skb, scratch, backends);
     }
-    let (ifindex, node) = (endpoint.ifindex, endpoint.node);
+    let ifindex = endpoint.ifindex;
+    let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
     if ifindex == 0 {
-        return to_remote(skb, work, destination_be, node);
+        return to_remote(skb, scratch, destination_be, node);
     }
-    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, work) != 0 {
+    if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
 
-/// To an endpoint of another node, as it is; `work.headers` describes the packet.
+/// Sends the packet to an endpoint on another node, without translation.
 #[inline(always)]
-fn to_remote<A: Family>(skb: &mut Skb, work: &mut Work<A>, address_be: A, node: u32) -> Code {
-    // Before the rewrite: answers go to the sender's MAC.
-    let remote = remote_of(work, node);
+fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Code {
+    // Check before the rewrite, because an error is sent to the original source MAC.
+    let remote = remote_of(scratch, node);
     if remote == 0 {
         return refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &work.headers, work.mtu) {
-        work.teller_be = work.gateway_be;
+    if is_too_big(skb, &scratch.headers, scratch.mtu) {
+        scratch.icmp_source_be = scratch.gateway_be;
         return TOO_BIG;
     }
-    through_tunnel(skb, work, address_be, remote)
+    through_tunnel(skb, scratch, address_be, remote)
 }

@@ -1,62 +1,63 @@
-//! The differences between IPv4 and IPv6 in table, route and neighbour look-ups. For example, containers reach the outside only over
-//! IPv4. See `src/family/` for headers and ICMP errors.
+//! The differences between IPv4 and IPv6 in table, route and neighbour look-ups. See `src/family/` for
+//! headers and ICMP errors.
 
 use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use skep_ebpf_common::{
-    Address, DropReason, InterfaceValue, NetworkValue, PUBLISHED_V6, SIDE_V6, WATCH_V4, WATCH_V6,
+    Address, DropReason, InterfaceValue, KEY_V6, NetworkValue, PUBLISHED_V6, WATCH_V4, WATCH_V6,
     endpoint_mac, mac_with_tail,
 };
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::neighbour::is_discovery;
 
-use crate::maps::{INTERFACES, WORK, WORK_V6, is_of_host};
+use crate::maps::{INTERFACES, WORK, WORK_V6, is_host_placeholder};
+use crate::scratch::Scratch;
 use crate::verdict::{Code, UNDECIDED, drop};
-use crate::work::Work;
 
 /// The packet is ARP or neighbour discovery, which `arp.rs` and `neighbour.rs` answer.
 pub const NEIGHBOUR: Code = 3;
 
 pub trait Family: Ip + 'static {
-    /// `SIDE_V6`, or nothing.
-    const SIDE: u32;
-    /// `PUBLISHED_V6`, or nothing.
+    /// `KEY_V6`, or 0 for IPv4.
+    const KEY_BIT: u32;
+    /// `PUBLISHED_V6`, or 0 for IPv4.
     const PUBLISHED: u16;
-    /// Its place in `WATCH`.
+    /// The family's slot in `WATCH`.
     const WATCH: u32;
-    /// What the kernel calls the family (socket.h).
+    /// The kernel's `AF_` constant (socket.h).
     const NUMBER: u8;
-    /// Every link takes packets of this size, in bytes, or has to cut them by itself.
-    const SMALLEST_MTU: u32;
+    /// The MTU that every link must support, in bytes.
+    const MIN_MTU: u32;
 
-    /// This CPU's room. Its contents are left over from the packet before.
-    fn work() -> Option<&'static mut Work<Self>>;
-    /// MAC address of the container that has this address; `tail` as the tables have it.
+    /// This CPU's scratch buffer. It still has the data of the previous packet.
+    fn scratch() -> Option<&'static mut Scratch<Self>>;
+    /// The MAC address of the container with this address. `tail` is the endpoint's `mac_tail`.
     fn mac(self, tail: u32) -> [u8; 6];
-    /// The likeliest end of a container's MAC address when it sends with this address.
+    /// The expected last four bytes of the source MAC, for a packet with this source address.
     fn likely_tail(self, interface: &InterfaceValue) -> u32;
-    /// Is it in the network's subnet?
+    /// Whether the address is in the network's subnet.
     fn is_inside(self, network: &NetworkValue) -> bool;
-    /// Is it one that stands for an address of the node in its own traffic?
-    fn is_of_host(self) -> bool;
-    fn set_route(question: &mut FibLookup, source: Self, destination: Self);
-    /// Why an interface without a record of this family says nothing.
+    /// Whether this is the mesh address or a placeholder, which only the nodes' own sockets use.
+    fn is_host_placeholder(self) -> bool;
+    fn set_route(params: &mut FibLookup, source: Self, destination: Self);
+    /// The drop reason for an interface that has no entry for this family.
     fn unknown(ifindex: u32) -> DropReason;
-    /// What a packet is that no service or task is asked by: [`NEIGHBOUR`], [`UNDECIDED`], or dropped.
-    fn sort(headers: &Headers<Self>) -> Code;
+    /// Returns [`NEIGHBOUR`] for neighbour discovery, a drop for unsupported packets, and [`UNDECIDED`]
+    /// otherwise.
+    fn classify(headers: &Headers<Self>) -> Code;
 }
 
 impl Family for u32 {
-    const SIDE: u32 = 0;
+    const KEY_BIT: u32 = 0;
     const PUBLISHED: u16 = 0;
     const WATCH: u32 = WATCH_V4;
     const NUMBER: u8 = 2;
-    const SMALLEST_MTU: u32 = 0;
+    const MIN_MTU: u32 = 0;
 
     #[inline(always)]
-    fn work() -> Option<&'static mut Work<Self>> {
+    fn scratch() -> Option<&'static mut Scratch<Self>> {
         // SAFETY: one program run at a time uses the value, because bottom halves are off.
-        WORK.get_ptr_mut(0).map(|work| unsafe { &mut *work })
+        WORK.get_ptr_mut(0).map(|scratch| unsafe { &mut *scratch })
     }
 
     #[inline(always)]
@@ -75,14 +76,14 @@ impl Family for u32 {
     }
 
     #[inline(always)]
-    fn is_of_host(self) -> bool {
-        is_of_host(self)
+    fn is_host_placeholder(self) -> bool {
+        is_host_placeholder(self)
     }
 
     #[inline(always)]
-    fn set_route(question: &mut FibLookup, source: Self, destination: Self) {
-        question.__bindgen_anon_3.ipv4_src = source;
-        question.__bindgen_anon_4.ipv4_dst = destination;
+    fn set_route(params: &mut FibLookup, source: Self, destination: Self) {
+        params.__bindgen_anon_3.ipv4_src = source;
+        params.__bindgen_anon_4.ipv4_dst = destination;
     }
 
     #[inline(always)]
@@ -91,22 +92,22 @@ impl Family for u32 {
     }
 
     #[inline(always)]
-    fn sort(_headers: &Headers<Self>) -> Code {
+    fn classify(_headers: &Headers<Self>) -> Code {
         UNDECIDED
     }
 }
 
 impl Family for Address {
-    const SIDE: u32 = SIDE_V6;
+    const KEY_BIT: u32 = KEY_V6;
     const PUBLISHED: u16 = PUBLISHED_V6;
     const WATCH: u32 = WATCH_V6;
     const NUMBER: u8 = 10;
-    const SMALLEST_MTU: u32 = 1280;
+    const MIN_MTU: u32 = 1280;
 
     #[inline(always)]
-    fn work() -> Option<&'static mut Work<Self>> {
+    fn scratch() -> Option<&'static mut Scratch<Self>> {
         // SAFETY: one program run at a time uses the value, because bottom halves are off.
-        WORK_V6.get_ptr_mut(0).map(|work| unsafe { &mut *work })
+        WORK_V6.get_ptr_mut(0).map(|scratch| unsafe { &mut *scratch })
     }
 
     #[inline(always)]
@@ -121,7 +122,9 @@ impl Family for Address {
 
     #[inline(always)]
     fn is_inside(self, network: &NetworkValue) -> bool {
-        let (own, subnet, mask) = (self.words_be, network.subnet.words_be, network.mask.words_be);
+        let own = self.words_be;
+        let subnet = network.subnet.words_be;
+        let mask = network.mask.words_be;
         let mut difference = 0;
         for word in 0..4 {
             difference |= (own[word] ^ subnet[word]) & mask[word];
@@ -129,19 +132,19 @@ impl Family for Address {
         difference == 0
     }
 
-    /// Its sockets speak IPv4 to published ports, whatever they dial.
+    /// The node's own connections to published ports are always translated to IPv4.
     #[inline(always)]
-    fn is_of_host(self) -> bool {
+    fn is_host_placeholder(self) -> bool {
         false
     }
 
     #[inline(always)]
-    fn set_route(question: &mut FibLookup, source: Self, destination: Self) {
-        question.__bindgen_anon_3.ipv6_src = source.words_be;
-        question.__bindgen_anon_4.ipv6_dst = destination.words_be;
+    fn set_route(params: &mut FibLookup, source: Self, destination: Self) {
+        params.__bindgen_anon_3.ipv6_src = source.words_be;
+        params.__bindgen_anon_4.ipv6_dst = destination.words_be;
     }
 
-    /// Most networks have IPv4 only, and containers try all the same.
+    /// Containers send IPv6 packets even on IPv4-only networks.
     #[inline(always)]
     fn unknown(ifindex: u32) -> DropReason {
         // SAFETY: only its presence matters.
@@ -152,12 +155,12 @@ impl Family for Address {
         }
     }
 
-    /// Beside neighbour discovery, containers report to multicast routers, which there are none of.
+    /// Containers also send multicast listener reports, but the overlay has no multicast routers.
     #[inline(always)]
-    fn sort(headers: &Headers<Self>) -> Code {
+    fn classify(headers: &Headers<Self>) -> Code {
         if is_discovery(headers) {
             NEIGHBOUR
-        } else if headers.destination_be.is_of_many() {
+        } else if headers.destination_be.is_multicast() {
             drop(DropReason::UnsupportedProtocol)
         } else {
             UNDECIDED

@@ -1,5 +1,6 @@
-//! Translates packets between containers and their own host, so that the host sees what it sees in Swarm: packets that arrive on
-//! `docker_gwbridge` from an address in its subnet. Each endpoint has one such address, its alias, so the translation needs no state.
+//! Translates packets between containers and their own host, so that the host sees what it sees in Swarm:
+//! packets that arrive on `docker_gwbridge` from an address in its subnet. Each endpoint has one such
+//! address, its alias, so the translation needs no state.
 
 use core::ops::RangeInclusive;
 
@@ -12,67 +13,68 @@ use crate::family::Family;
 use crate::global::global;
 use crate::headers::translate;
 use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be};
+use crate::scratch::Scratch;
 use crate::send::{set_macs, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, REDIRECTED, drop, refuse};
-use crate::work::Work;
 
 /// The ports of probes, metrics, WireGuard, volume transfers and volume leases.
 const AGENT_PORTS: RangeInclusive<u16> = 7946..=7949;
 
 global! {
     /// Handles a container's packet that may be for the host. Any other packet passes unchanged.
-    pub fn to_host(skb, work) = translate_source
+    pub fn to_host(skb, scratch) = translate_source
 }
 
 #[inline(always)]
-fn translate_source<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let Some(entry) = entry_of(work.headers.source_be) else {
+fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let Some(entry) = entry_of(scratch.headers.source_be) else {
         return PASS;
     };
-    let destination_be = work.headers.destination_be;
+    let destination_be = scratch.headers.destination_be;
     if !is_host(entry, destination_be) {
         return PASS;
     }
     let is_gateway = destination_be == ip(entry.gateway_be) || destination_be == ip(entry.bridge_address_be);
-    if is_gateway && is_agent_port(work) {
+    if is_gateway && is_agent_port(scratch) {
         return refuse(DropReason::ControlPort);
     }
-    work.to = work.headers.tuple;
-    work.to.source_be = ip(entry.alias_be);
-    if !rewrite(skb, work) || set_macs(skb, entry.bridge_mac, GATEWAY_MAC).is_err() {
+    scratch.to = scratch.headers.tuple;
+    scratch.to.source_be = ip(entry.alias_be);
+    if !rewrite(skb, scratch) || set_macs(skb, entry.bridge_mac, GATEWAY_MAC).is_err() {
         return drop(DropReason::RewriteFailed);
     }
-    skb.set_note(1, REDIRECT_PLAIN);
-    skb.set_note(2, entry.bridge_ifindex);
+    skb.set_cb(1, REDIRECT_PLAIN);
+    skb.set_cb(2, entry.bridge_ifindex);
     // SAFETY: the helper takes only numbers. If the bridge is gone, the kernel drops the packet.
     unsafe { bpf_redirect(entry.bridge_ifindex, u64::from(BPF_F_INGRESS)) };
     REDIRECTED
 }
 
-/// Delivers a packet from the host to an alias. The source is checked here, so that isolation does not depend on the firewall.
+/// Delivers a packet from the host to an alias. The source is checked here, so that isolation does not depend
+/// on the firewall.
 #[inline(always)]
-pub fn from_host(skb: &mut Skb, work: &mut Work<u32>) -> Code {
-    let destination_be = work.headers.destination_be;
+pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
+    let destination_be = scratch.headers.destination_be;
     let Some(entry) = entry_of(destination_be) else {
         return drop(DropReason::HostToOverlay);
     };
-    if entry.alias_be != destination_be || !is_host(entry, work.headers.source_be) {
+    if entry.alias_be != destination_be || !is_host(entry, scratch.headers.source_be) {
         return drop(DropReason::OtherNetwork);
     }
-    work.to = work.headers.tuple;
-    work.to.destination_be = entry.address_be;
-    if !rewrite(skb, work) {
+    scratch.to = scratch.headers.tuple;
+    scratch.to.destination_be = entry.address_be;
+    if !rewrite(skb, scratch) {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, entry.address_be.mac(0), entry.ifindex)
 }
 
 #[inline(always)]
-fn rewrite<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> bool {
-    let is_done = translate(skb, work) == 0;
+fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
+    let is_done = translate(skb, scratch) == 0;
     // `watch.rs` would report this address as a task that a load balancer chose.
-    work.to.destination_be = A::default();
+    scratch.to.destination_be = A::default();
     is_done
 }
 
@@ -92,9 +94,9 @@ fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
 }
 
 #[inline(always)]
-fn is_agent_port<A: Family>(work: &Work<A>) -> bool {
-    let port_be = work.headers.tuple.destination_port_be;
-    matches!(work.headers.protocol, TCP | UDP)
+fn is_agent_port<A: Family>(scratch: &Scratch<A>) -> bool {
+    let port_be = scratch.headers.tuple.destination_port_be;
+    matches!(scratch.headers.protocol, TCP | UDP)
         && (port_be == control_port_be() || AGENT_PORTS.contains(&u16::from_be(port_be)))
 }
 

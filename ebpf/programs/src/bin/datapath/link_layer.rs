@@ -1,8 +1,9 @@
-//! Hides the differences between uplinks: Ethernet, bridges, VLAN trunks, and devices without a link-layer header.
+//! Hides the differences between uplinks: Ethernet, bridges, VLAN trunks, and devices without a link-layer
+//! header.
 //!
-//! IP packets for a bridge are handled on its ports. With `bridge-nf-call-iptables`, the kernel translates their addresses before they
-//! reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP and neighbour solicitations are handled on the bridge,
-//! because they must still reach the other ports.
+//! IP packets for a bridge are handled on its ports. With `bridge-nf-call-iptables`, the kernel translates
+//! their addresses before they reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP and
+//! neighbour solicitations are handled on the bridge, because they must still reach the other ports.
 
 use aya_ebpf::bindings::__sk_buff;
 use skep_ebpf_common::{
@@ -18,8 +19,8 @@ use crate::skb::Skb;
 /// A result of [`normalize`]: the program must pass the packet on.
 pub const IGNORE: u32 = u32::MAX;
 
-/// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_` bits, or [`IGNORE`].
-/// This is a global function: see `global.rs`.
+/// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_`
+/// bits, or [`IGNORE`]. This is a global function: see `global.rs`.
 #[unsafe(export_name = "link_layer_normalize")]
 #[inline(never)]
 pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
@@ -65,10 +66,12 @@ pub fn is_secondary(ifindex: u32) -> bool {
     unsafe { UPLINKS.get(ifindex) }.is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
 }
 
-/// Chooses the interface for a reply. `owner` has the dialed address, and the route to the client leads out of `routed` (0: no route).
+/// Chooses the interface for a reply. `owner` has the dialed address, and the route to the client leads out
+/// of `routed` (0: no route).
 ///
-/// The route decides, because a VPN client may dial the address of another interface. If both interfaces have a default route, the
-/// reply leaves by `owner`, because providers drop packets with another provider's source address.
+/// The route decides, because a VPN client may dial the address of another interface. If both interfaces have
+/// a default route, the reply leaves by `owner`, because providers drop packets with another provider's
+/// source address.
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
     match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {

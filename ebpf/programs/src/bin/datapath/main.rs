@@ -1,5 +1,6 @@
-//! The entry points of the eBPF programs on network interfaces. The logic of `from_container` is in `container.rs`, and likewise for
-//! `from_uplink`, `from_overlay` and `from_host`. See `sockets.rs` for the programs on sockets.
+//! The entry points of the eBPF programs on network interfaces. The logic of `from_container` is in
+//! `container.rs`, and likewise for `from_uplink`, `from_overlay` and `from_host`. See `sockets.rs` for the
+//! programs on sockets.
 #![no_std]
 #![no_main]
 #![feature(asm_experimental_arch)]
@@ -8,15 +9,17 @@ mod allowed;
 mod arp;
 mod balancer;
 mod container;
+mod echo;
 mod family;
+mod fast_path;
 mod flood;
+mod flow_lookup;
 mod flow_routes;
 mod flows;
 mod global;
 mod gwbridge;
 mod headers;
 mod host;
-mod knock;
 mod link_layer;
 mod loops;
 mod maps;
@@ -27,9 +30,8 @@ mod passed;
 mod reply;
 mod routed;
 mod row;
-mod seek;
+mod scratch;
 mod send;
-mod shortcut;
 mod skb;
 mod sockets;
 #[cfg(feature = "trace")]
@@ -39,7 +41,6 @@ mod uplink;
 mod verdict;
 mod vip;
 mod watch;
-mod work;
 
 use aya_ebpf::bindings::TC_ACT_UNSPEC;
 use aya_ebpf::macros::classifier;
@@ -47,32 +48,32 @@ use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
 
 use family::Family;
+use scratch::Scratch;
 use skb::Skb;
 use verdict::{Code, finish};
-use work::Work;
 
 #[inline(always)]
-fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Work<A>) -> Code) -> i32 {
+fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A>) -> Code) -> i32 {
     let mut skb = Skb::new(context.skb.skb);
-    let code = match A::work() {
-        Some(work) => {
-            let code = program(&mut skb, work);
-            let code = reply::settle(&mut skb, work, code);
-            tunnel::settle(&mut skb, code)
+    let code = match A::scratch() {
+        Some(scratch) => {
+            let code = program(&mut skb, scratch);
+            let code = reply::complete(&mut skb, scratch, code);
+            tunnel::complete(&mut skb, code)
         }
         None => verdict::drop(DropReason::MissingConfig),
     };
     let action = finish(&mut skb, code);
-    watch::tell::<A>(context);
+    watch::report::<A>(context);
     action
 }
 
-/// The program for IPv4 and all that is not IP; IPv6 packets go on in another one or, while nothing has IPv6, end with
-/// `otherwise`.
+/// Runs `program` for IPv4 and non-IP packets. IPv6 packets take a tail call to the slot `v6`, or get the
+/// verdict `otherwise` if that slot is empty.
 #[inline(always)]
 fn enter(
     context: &TcContext,
-    program: impl Fn(&mut Skb, &mut Work<u32>) -> Code,
+    program: impl Fn(&mut Skb, &mut Scratch<u32>) -> Code,
     v6: u32,
     otherwise: Code,
 ) -> i32 {
@@ -81,10 +82,10 @@ fn enter(
     }
     let mut skb = Skb::new(context.skb.skb);
     if skb.is_ipv6() {
-        // SAFETY: nothing here has anything to drop.
+        // SAFETY: the tail call skips no destructors.
         unsafe { maps::PROGRAMS.tail_call(context, v6) };
         let action = finish(&mut skb, otherwise);
-        watch::tell::<u32>(context);
+        watch::report::<u32>(context);
         return action;
     }
     run(context, program)
@@ -99,14 +100,14 @@ fn is_open() -> bool {
 #[classifier]
 pub fn from_container(context: TcContext) -> i32 {
     let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
-    let program = |skb: &mut _, work: &mut _| container::run(skb, work, arp::from_container);
+    let program = |skb: &mut _, scratch: &mut _| container::run(skb, scratch, arp::from_container);
     enter(&context, program, CONTAINER_V6, otherwise)
 }
 
 #[classifier]
 pub fn from_container_v6(context: TcContext) -> i32 {
-    run::<Address>(&context, |skb, work| {
-        container::run(skb, work, neighbour::from_container)
+    run::<Address>(&context, |skb, scratch| {
+        container::run(skb, scratch, neighbour::from_container)
     })
 }
 
@@ -132,10 +133,10 @@ pub fn from_uplink(context: TcContext) -> i32 {
     if flags == link_layer::IGNORE {
         return finish(&mut Skb::new(context.skb.skb), verdict::PASS);
     }
-    if shortcut::is_of_tunnel(&context) {
+    if fast_path::is_vxlan(&context) {
         let mut code = verdict::PASS;
-        if flags & u32::from(UPLINK_SECONDARY) == 0 && shortcut::takes(&context) {
-            code = shortcut::unpack(&context);
+        if flags & u32::from(UPLINK_SECONDARY) == 0 && fast_path::accepts(&context) {
+            code = fast_path::decapsulate(&context);
         }
         return finish(&mut Skb::new(context.skb.skb), code);
     }

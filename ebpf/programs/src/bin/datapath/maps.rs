@@ -1,14 +1,15 @@
-//! Declares the eBPF maps (networks, endpoints, nodes, published ports, flows) and their capacities. Also declares the constants that
-//! the loader sets. See `ebpf/common/src/tables.rs` for the layout of the entries.
+//! Declares the eBPF maps (networks, endpoints, nodes, published ports, flows) and their capacities. Also
+//! declares the constants that the loader sets. See `ebpf/common/src/tables.rs` for the layout of the
+//! entries.
 
 use aya_ebpf::Global;
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray, Queue, RingBuf};
 use skep_ebpf_common::*;
-use skep_ebpf_programs::flood::{Handshakes, Heard, Known, Opened};
+use skep_ebpf_programs::flood::{Handshakes, RecentSyns, UdpQuota, VerifiedClient};
 
-use crate::work::Work;
+use crate::scratch::Scratch;
 
 #[map]
 pub static INTERFACES: HashMap<u32, InterfaceValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
@@ -35,7 +36,7 @@ pub static METRICS_PORT: Array<u32> = Array::pinned(1, 0);
 /// Outer source address to node index.
 #[map]
 pub static PEERS: HashMap<Address, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
-/// Nodes that are gone. Written from the probes' thread.
+/// The nodes that are dead, silent or recovering. The probe thread writes this map.
 #[map]
 pub static MARKS: HashMap<u32, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
 #[map]
@@ -50,15 +51,16 @@ pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinne
 #[map]
 pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
     HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
-/// Memory comes with each entry. Room for all that the managers accept (`swarm/src/core/allow.rs`), twice: new sets are written
-/// beside the old ones.
+/// Entries are allocated on demand. The capacity is twice the managers' limit (`swarm/src/core/allow.rs`),
+/// because new sets are written beside the old ones.
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
 pub static ROWS: Array<Row> = Array::pinned(MAX_ROWS, 0);
 #[map]
 pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);
-/// Established flows. Only user space evicts them. Most nodes have few of them: memory comes with each.
+/// Established flows. Only user space evicts them. Entries are allocated on demand, because most nodes have
+/// few flows.
 #[map]
 pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
 /// Routes to displaced flows. User space removes the expired ones.
@@ -69,7 +71,7 @@ pub static ROUTES: HashMap<RouteKey, RouteValue> = HashMap::pinned(262_144, BPF_
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
 pub static HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
-/// The half-open UDP flows that senders open beyond their share of `HALF_OPEN_UDP`: see [`Opened`].
+/// The half-open UDP flows that senders open beyond their quota of `HALF_OPEN_UDP`: see [`UdpQuota`].
 #[map]
 pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
@@ -79,7 +81,8 @@ pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinne
 /// The hashes of TCP connections that the firewall passes on to other hosts: see `passed`.
 #[map]
 pub static PASSED_FLOWS: LruHashMap<u32, u32> = LruHashMap::with_max_entries(8_192, 0);
-/// Tables of another layout while its flows move to these: see `flows::find`. Else they are empty, and nobody looks.
+/// The previous layout's tables during an upgrade (see `flows::find`). At other times, these maps are empty
+/// and unused.
 #[map]
 pub static FLOWS_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
 #[map]
@@ -90,53 +93,56 @@ pub static UDP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1
 pub static VIP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
 #[map]
 pub static FRAGMENTS_BEFORE: HashMap<FragmentKey, FragmentValue> = HashMap::with_max_entries(1, 0);
-/// 1: the programs of this layout work; while flows move and it is 0, those before them do.
+/// 1 once this layout's programs are active. During an upgrade, 0 leaves the packets to the previous layout's
+/// programs.
 #[map]
 pub static GATE: Array<u32> = Array::pinned(1, 0);
-/// When a stream of the tunnel sent something big last, in ms: see `shortcut`.
+/// The time of each VXLAN stream's last large packet, in ms. See `fast_path`.
 #[map]
 pub static BULK: Array<u32> = Array::with_max_entries(BULK_SLOTS, 0);
 /// Datagrams with another node's source address: see [`FOREIGN_MAGIC`].
 #[map]
 pub static FOREIGN: Queue<[u8; FOREIGN_LENGTH]> = Queue::pinned(2048, 0);
-/// Second in which the table of established flows had no room last. User space then makes room.
+/// The second of the last failed insert into `FLOWS`. It makes user space evict flows.
 #[map]
 pub static PRESSURE: Array<u32> = Array::pinned(1, 0);
-/// 1: no flow was ever given a port in place of its client's, so there is nothing to look for under such ports.
+/// 1 while no flow has ever had a SNAT port. Look-ups then skip the SNAT ports.
 #[map]
 pub static OWN_PORTS: Array<u32> = Array::pinned(1, 0);
 #[map]
 pub static HANDSHAKES: Array<Handshakes> = Array::with_max_entries(1, 0);
-/// SYNs of a flood.
+/// The recent SYNs during a flood.
 #[map]
-pub static HEARD: Array<Heard> = Array::with_max_entries(HEARD_GROUPS, 0);
+pub static HEARD: Array<RecentSyns> = Array::with_max_entries(SYN_BUCKETS, 0);
 /// Clients from outside that lately finished a handshake.
 #[map]
-pub static KNOWN: Array<Known> = Array::with_max_entries(HEARD_GROUPS, 0);
-/// How many UDP flows each group of senders has opened in this second.
+pub static KNOWN: Array<VerifiedClient> = Array::with_max_entries(SYN_BUCKETS, 0);
+/// How many UDP flows each bucket of senders has opened in this second.
 #[map]
-pub static OPENED: Array<Opened> = Array::with_max_entries(SENDER_GROUPS, 0);
+pub static OPENED: Array<UdpQuota> = Array::with_max_entries(SENDER_BUCKETS, 0);
 #[map]
 pub static DROPS: PerCpuArray<u64> = PerCpuArray::pinned(DROP_SLOTS, 0);
 #[map]
 pub static COUNTERS: PerCpuArray<u64> = PerCpuArray::pinned(COUNTER_SLOTS, 0);
-/// Room for what does not fit on 512 bytes of stack. A program is never preempted by another one on its CPU.
+/// Scratch space for data that does not fit on the 512-byte stack. The programs never preempt each other on
+/// one CPU.
 #[map]
-pub static WORK: PerCpuArray<Work<u32>> = PerCpuArray::with_max_entries(1, 0);
+pub static WORK: PerCpuArray<Scratch<u32>> = PerCpuArray::with_max_entries(1, 0);
 #[map]
-pub static WORK_V6: PerCpuArray<Work<Address>> = PerCpuArray::with_max_entries(1, 0);
+pub static WORK_V6: PerCpuArray<Scratch<Address>> = PerCpuArray::with_max_entries(1, 0);
 
-/// Those that others go on in. IPv6 has programs of its own, with a whole stack for the longer addresses, and costs IPv4 nothing.
+/// The tail call targets. IPv6 has separate programs, so that it gets a full stack for its longer addresses
+/// and does not slow IPv4.
 #[map]
 pub static PROGRAMS: ProgramArray = ProgramArray::pinned(4, 0);
 
 /// See `watch`. The kernel clears it when the agent ends.
 #[map]
 pub static WATCH: ProgramArray = ProgramArray::with_max_entries(2, 0);
-/// The piece of time by which packets are chosen: see `src/pace.rs`.
+/// The number of the current sampling window. See `src/sampler.rs`.
 #[map]
 pub static PIECE: Array<u32> = Array::with_max_entries(1, 0);
-/// The loader says how large it is.
+/// The loader sets the size.
 #[map]
 pub static SAMPLES: RingBuf = RingBuf::with_byte_size(1 << 16, 0);
 
@@ -162,10 +168,10 @@ static CONTROL_PORT_BE: Global<u16> = Global::new(0);
 static PROBE_PORT_BE: Global<u16> = Global::new(0);
 #[unsafe(no_mangle)]
 static DATA_PORT_BE: Global<u16> = Global::new(0);
-/// Flows move here from another layout.
+/// 1 while flows are migrated from another layout.
 #[unsafe(no_mangle)]
 static MOVING: Global<u32> = Global::new(0);
-/// Programs of another layout are behind these: they work until `GATE` opens.
+/// 1 if another layout's programs are attached behind these. They handle the packets until `GATE` opens.
 #[unsafe(no_mangle)]
 static GATED: Global<u32> = Global::new(0);
 /// Size of `HALF_OPEN`.
@@ -197,28 +203,28 @@ constant!(data_port_be, DATA_PORT_BE, u16);
 constant!(moving, MOVING, u32);
 constant!(gated, GATED, u32);
 constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
-/// Does the node's own traffic, or its replies, carry this address in place of one of the node's or the swarm's?
+/// Whether this is the mesh address or a placeholder, which only the nodes' own sockets use.
 #[inline(always)]
-pub fn is_of_host(address_be: u32) -> bool {
-    address_be == mesh_address_be() || is_stand_in(address_be)
+pub fn is_host_placeholder(address_be: u32) -> bool {
+    address_be == mesh_address_be() || is_placeholder(address_be)
 }
 
 constant!(host_mac, HOST_MAC, [u8; 6]);
 
-/// Do the probes miss this node?
+/// Whether the node is marked as dead or silent.
 #[inline(always)]
 pub fn is_marked(node: u32) -> bool {
     matches!(mark(node), MARK_GONE | MARK_SILENT)
 }
 
-/// Its value of `MARKS`; 0: none.
+/// The node's value in `MARKS`, or 0.
 #[inline(always)]
 pub fn mark(node: u32) -> u32 {
     // SAFETY: a plain number.
     unsafe { MARKS.get(node) }.copied().unwrap_or(0)
 }
 
-/// Is it gone, with all that it had? If its agent alone is away, it goes on with its flows.
+/// Whether the node is dead. A node whose agent alone is down keeps its flows.
 #[inline(always)]
 pub fn is_gone(node: u32) -> bool {
     mark(node) == MARK_GONE

@@ -1,10 +1,10 @@
-//! The routing mesh: translates packets for published ports, delivers them to a task, and returns the replies to the client. A reply
-//! leaves through the node that holds the ingress address, or the node that the client contacted. In mode `dsr`, the reply leaves
-//! directly from the task's node. `src/mesh.rs` chooses the task.
+//! The routing mesh: translates packets for published ports, delivers them to a task, and returns the replies
+//! to the client. A reply leaves through the node that holds the ingress address, or the node that the client
+//! contacted. In mode `dsr`, the reply leaves directly from the task's node. `src/mesh.rs` chooses the task.
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_IS_OLD_S, MESH_DEDICATED,
+    Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_TTL_S, MESH_DEDICATED,
     MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK,
     OWN_MULTIHOMED, PublishedKey, published,
 };
@@ -18,56 +18,58 @@ use crate::maps::{
     ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
     mesh_vni_forwarded, node,
 };
+use crate::scratch::{RETURN_MESH, Scratch, read_clock};
 use crate::send::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::work::{BACK_MESH, Work, read_clock};
 use crate::{flood, flows, link_layer, row};
 
 /// Finds the published port the packet is for, and hashes its flow. `false`: not published.
 #[inline(always)]
-pub fn look_up<A: Family>(work: &mut Work<A>) -> bool {
-    let tuple = work.headers.tuple;
+pub fn look_up<A: Family>(scratch: &mut Scratch<A>) -> bool {
+    let tuple = scratch.headers.tuple;
     let key = PublishedKey {
-        address: if work.dedicated != 0 {
+        address: if scratch.dedicated != 0 {
             tuple.destination_be.address()
         } else {
             Address::default()
         },
-        protocol: u16::from(work.headers.protocol) | A::PUBLISHED,
+        protocol: u16::from(scratch.headers.protocol) | A::PUBLISHED,
         port_be: tuple.destination_port_be,
     };
     // SAFETY, here and below: plain numbers that user space replaces as a whole.
     let Some(published) = (unsafe { PUBLISHED.get(key) }) else {
         return false;
     };
-    work.published = *published;
-    work.network = published.network;
-    // A node without a task of it does not know the ingress network: then what fits to the task's node is the limit.
-    work.mtu = unsafe { NETWORKS.get(work.network | A::SIDE) }.map_or(u32::MAX, |n| n.mtu);
+    scratch.published = *published;
+    scratch.network = published.network;
+    // A node without tasks may not know the ingress network. Only the path MTU to the task's node applies
+    // then.
+    scratch.mtu = unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) }.map_or(u32::MAX, |n| n.mtu);
     let client = tuple.source_be.address();
     let hash = flow_hash(
-        work.published.seed,
+        scratch.published.seed,
         &client,
         tuple.source_port_be,
         tuple.destination_port_be,
-        work.headers.protocol,
+        scratch.headers.protocol,
     );
-    work.hash = hash as u32;
+    scratch.hash = hash as u32;
     true
 }
 
-/// What a flow of the packet is at a task that sees the client with this port; flags, origin and return node are the caller's.
+/// Fills `scratch.value` for a new flow. `client_port_be` is the port after SNAT. The caller sets the flags,
+/// origin and return node.
 #[inline(always)]
-fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) {
-    let tuple = work.headers.tuple;
-    work.value.dialed = tuple.destination_be.address();
-    work.value.dialed_port_be = tuple.destination_port_be;
-    work.value.task = task;
-    work.value.task_port_be = work.published.target_port_be;
-    work.value.client_port_be = if client_port_be == tuple.source_port_be {
+fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Address) {
+    let tuple = scratch.headers.tuple;
+    scratch.value.dialed = tuple.destination_be.address();
+    scratch.value.dialed_port_be = tuple.destination_port_be;
+    scratch.value.task = task;
+    scratch.value.task_port_be = scratch.published.target_port_be;
+    scratch.value.client_port_be = if client_port_be == tuple.source_port_be {
         0
     } else {
         tuple.source_port_be
@@ -75,62 +77,64 @@ fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) 
 }
 
 global! {
-    /// Handles a client's packet after [`look_up`]. Requires `entry`, `origin` and `back`, and `mesh` for a packet from another node.
-    pub fn forward(skb, work) = decide_and_carry_out
+    /// Handles a client's packet after [`look_up`]. Requires `entry`, `origin` and `return_path`, and `mesh`
+    /// for a packet from another node.
+    pub fn forward(skb, scratch) = decide_and_execute
 }
 
 #[inline(always)]
-fn decide_and_carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    read_clock(work);
-    row::choose(work);
-    if work.back != BACK_MESH {
-        enter(work);
+fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    read_clock(scratch);
+    row::choose(scratch);
+    if scratch.return_path != RETURN_MESH {
+        enter(scratch);
     }
-    decide(work);
-    carry_out(skb, work)
+    decide(scratch);
+    execute(skb, scratch)
 }
 
 /// A separate function, so that its stack is not in use while [`decide`] runs.
 #[inline(never)]
-fn carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    match work.mesh.action {
-        Action::Deliver | Action::Open => deliver(skb, work),
-        Action::Forward | Action::Miss => send_on(skb, work),
-        Action::Refuse => no_task(work),
+fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    match scratch.mesh.action {
+        Action::Deliver | Action::Open => deliver(skb, scratch),
+        Action::Forward | Action::Miss => send_on(skb, scratch),
+        Action::Refuse => no_task(scratch),
         Action::Collision => refuse(DropReason::FlowCollision),
         Action::Throttle | Action::Visit => drop(DropReason::SearchLimit),
     }
 }
 
 #[inline(always)]
-fn no_task<A: Family>(work: &Work<A>) -> Code {
-    if !work.headers.opens() {
+fn no_task<A: Family>(scratch: &Scratch<A>) -> Code {
+    if !scratch.headers.opens() {
         return refuse(DropReason::UnknownFlow);
     }
-    if work.back == BACK_MESH && work.headers.protocol == TCP && work.published.tasks != 0 {
+    if scratch.return_path == RETURN_MESH && scratch.headers.protocol == TCP && scratch.published.tasks != 0 {
         // The nodes' task lists differ for a moment. The client retransmits its SYN.
         return drop(DropReason::NoBackend);
     }
     refuse(DropReason::NoBackend)
 }
 
-/// Sends the packet to the chosen node, or back to the entry node. Only the task's node translates the packet.
+/// Sends the packet to the chosen node, or back to the entry node. Only the task's node translates the
+/// packet.
 #[inline(always)]
-fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let (kind, next) = match work.mesh.action {
-        Action::Miss => (MESH_MISS, work.entry),
-        _ => (MESH_FORWARD, work.mesh.target),
+fn send_on<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let (kind, next) = match scratch.mesh.action {
+        Action::Miss => (MESH_MISS, scratch.entry),
+        _ => (MESH_FORWARD, scratch.mesh.target),
     };
-    // Before the rewrite: the answer may go to the sender's MAC.
-    let remote = mesh_remote_of(work, next);
+    // Check before the rewrite, because an error may be sent to the original source MAC.
+    let remote = mesh_remote_of(scratch, next);
     if remote == 0 {
         return refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &work.headers, work.mtu) {
-        work.teller_be = work.headers.destination_be;
+    if is_too_big(skb, &scratch.headers, scratch.mtu) {
+        scratch.icmp_source_be = scratch.headers.destination_be;
         return TOO_BIG;
     }
-    let vni = if kind == MESH_FORWARD && work.mesh.hop == 1 {
+    let vni = if kind == MESH_FORWARD && scratch.mesh.hop == 1 {
         mesh_vni()
     } else {
         mesh_vni_forwarded()
@@ -138,12 +142,12 @@ fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     let header = MeshHeader {
         kind,
-        hop: work.mesh.hop,
-        flags: flag(work.flags & u32::from(FLOW_INGRESS) != 0, MESH_INGRESS)
-            | flag(work.dedicated != 0, MESH_DEDICATED)
-            | flag(work.mesh.unsettled, MESH_UNSETTLED),
-        cursor: work.mesh.cursor,
-        node: work.entry,
+        hop: scratch.mesh.hop,
+        flags: flag(scratch.flags & u32::from(FLOW_INGRESS) != 0, MESH_INGRESS)
+            | flag(scratch.dedicated != 0, MESH_DEDICATED)
+            | flag(scratch.mesh.unsettled, MESH_UNSETTLED),
+        cursor: scratch.mesh.cursor,
+        node: scratch.entry,
     };
     let (destination, source) = header.macs();
     if set_macs(skb, destination, source).is_err() {
@@ -153,13 +157,13 @@ fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
 }
 
 #[inline(always)]
-fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let Some(task) = row::task(work, work.task) else {
+fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let Some(task) = row::task(scratch, scratch.task) else {
         return refuse(DropReason::NoBackend);
     };
     let address = task.address;
     let task_be = A::of(&address);
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(work.network, task_be)) }) else {
+    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, task_be)) }) else {
         return refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
@@ -167,72 +171,73 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if ifindex == 0 {
         return refuse(DropReason::NotLocal);
     }
-    let client_port_be = work.task_port as u16;
-    flows::set_task_key(work, client_port_be, task_be);
-    let mut flags = work.flags as u8;
-    if work.published.flags & published::DSR != 0 && work.origin == u32::from(ORIGIN_UPLINK) {
+    let client_port_be = scratch.task_port as u16;
+    flows::set_task_key(scratch, client_port_be, task_be);
+    let mut flags = scratch.flags as u8;
+    if scratch.published.flags & published::DSR != 0 && scratch.origin == u32::from(ORIGIN_UPLINK) {
         flags |= FLOW_DSR;
     }
-    if work.mesh.action == Action::Open {
-        let is_clients = work.origin == u32::from(ORIGIN_UPLINK) && work.headers.protocol == TCP;
-        if is_clients && flood::must_come_again(work) != 0 {
+    if scratch.mesh.action == Action::Open {
+        let is_clients = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
+        if is_clients && flood::must_retransmit(scratch) != 0 {
             return drop(DropReason::SynFlood);
         }
-        set_value(work, client_port_be, address);
-        work.value.origin = work.origin as u8;
-        work.value.flags = flags;
-        work.value.return_node = work.entry;
-        if !flows::create(work, FLOW_MESH) {
+        set_value(scratch, client_port_be, address);
+        scratch.value.origin = scratch.origin as u8;
+        scratch.value.flags = flags;
+        scratch.value.return_node = scratch.entry;
+        if !flows::create(scratch, FLOW_MESH) {
             return refuse(DropReason::FlowTableFull);
         }
-    } else if let Some(found) = flows::find(work, FLOW_MESH) {
-        // The client may come in elsewhere now: an address moved, or a router above changed its mind.
-        if found.value.return_node != work.entry
-            || found.value.origin != work.origin as u8
+    } else if let Some(found) = flows::find(scratch, FLOW_MESH) {
+        // The entry node may have changed, after a failover or a change of upstream routing.
+        if found.value.return_node != scratch.entry
+            || found.value.origin != scratch.origin as u8
             || found.value.flags != flags
         {
-            found.value.return_node = work.entry;
-            found.value.origin = work.origin as u8;
+            found.value.return_node = scratch.entry;
+            found.value.origin = scratch.origin as u8;
             found.value.flags = flags;
         }
-        flows::touch_forward(work, found);
+        flows::touch_forward(scratch, found);
     }
-    work.to = Tuple {
-        source_be: work.headers.tuple.source_be,
+    scratch.to = Tuple {
+        source_be: scratch.headers.tuple.source_be,
         source_port_be: client_port_be,
         destination_be: task_be,
-        destination_port_be: work.published.target_port_be,
+        destination_port_be: scratch.published.target_port_be,
     };
-    if translate(skb, work) != 0 {
+    if translate(skb, scratch) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
 
-/// A task's packet: if it is of a mesh flow of the task's address `task_be` in `work.network`, from the dialed address, back by
-/// the node that [`exit`] names, or from here if the port says so.
+/// Handles a task's packet if it belongs to a mesh flow of `task_be` in `scratch.network`. Restores the
+/// dialed address as the source. The packet leaves through the node that [`exit`] selects, or directly in
+/// mode `dsr`.
 #[inline(never)]
-pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
-    let tuple = work.headers.tuple;
+pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Code {
+    let tuple = scratch.headers.tuple;
     let client = (tuple.destination_be, tuple.destination_port_be);
-    flows::set_mesh_key(work, client.0, client.1, task_be, tuple.source_port_be);
-    let Some(found) = flows::find(work, FLOW_MESH) else {
+    flows::set_mesh_key(scratch, client.0, client.1, task_be, tuple.source_port_be);
+    let Some(found) = flows::find(scratch, FLOW_MESH) else {
         return UNDECIDED;
     };
-    read_clock(work);
+    read_clock(scratch);
     let dialed_be = A::of(&found.value.dialed);
     let return_node = found.value.return_node;
     let origin = found.value.origin;
     let flags = u32::from(found.value.flags);
-    work.to = Tuple {
+    scratch.to = Tuple {
         source_be: dialed_be,
         source_port_be: found.value.dialed_port_be,
         destination_be: client.0,
         destination_port_be: flows::client_port(found.value, client.1),
     };
-    flows::touch_reverse(work, found);
+    flows::touch_reverse(scratch, found);
     let client_be = client.0;
-    // A client that is this node itself has no route out: it came by way of its entry node, and so does the reply.
+    // If the client is this node, the look-up finds no route. The reply then returns through the entry node.
     let direct = if flags & u32::from(FLOW_DSR) != 0 {
         route(skb, dialed_be, client_be)
     } else {
@@ -244,23 +249,23 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
     } else if to_host_of {
         return_node
     } else {
-        exit(work, flags, dialed_be, return_node)
+        exit(scratch, flags, dialed_be, return_node)
     };
     let remote = if exit == node() {
         0
     } else {
-        mesh_remote_of(work, exit)
+        mesh_remote_of(scratch, exit)
     };
-    // A node that left the swarm is no way out; this one may be.
+    // If the exit node has left the swarm, send from this node if it has the address.
     let here = exit == node() || (remote == 0 && !to_host_of && is_own(dialed_be));
     if !here && remote == 0 {
         return drop(DropReason::DeadNode);
     }
-    if !here && is_too_big(skb, &work.headers, work.mtu) {
-        work.teller_be = gateway_of(work);
+    if !here && is_too_big(skb, &scratch.headers, scratch.mtu) {
+        scratch.icmp_source_be = gateway_of(scratch);
         return TOO_BIG;
     }
-    if translate(skb, work) != 0 {
+    if translate(skb, scratch) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     if direct != 0 {
@@ -278,17 +283,17 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
     }
 }
 
-/// The node by which a packet leaves that has the dialed address as source. An ingress address: whoever holds it now, so
-/// that a take-over moves all flows at once, those of silent clients too. Another address: the node that the client came
-/// in through, and this one if that is gone and the address is here as well (several nodes may have it, behind a router).
+/// Selects the node through which a reply leaves. For an ingress address, this is the current holder, so that
+/// a failover moves all flows at once, including idle ones. Otherwise, it is the entry node `remembered`. If
+/// that node is marked, this node is used if it also has the address, as with anycast.
 #[inline(always)]
-pub fn exit<A: Family>(work: &Work<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
+pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
     let here = node();
     let address = dialed_be.address();
     if flags & u32::from(FLOW_INGRESS) != 0 {
         let holder = match unsafe { HOLDERS.get(address) } {
-            Some(said) if work.now_s > said.told_s + HOLDER_IS_OLD_S => return remembered,
-            Some(said) => said.node,
+            Some(entry) if scratch.now_s > entry.updated_s + HOLDER_TTL_S => return remembered,
+            Some(entry) => entry.node,
             None => 0,
         };
         if holder != 0 && holder != here && !is_marked(holder) {
@@ -303,16 +308,17 @@ pub fn exit<A: Family>(work: &Work<A>, flags: u32, dialed_be: A, remembered: u32
     remembered
 }
 
-/// Has this node the address, or could it send with it?
+/// Whether this node may use the address as a source.
 #[inline(always)]
 fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
 }
 
-/// A translated reply at the node by which it leaves. Any node may do that for an ingress address, whoever holds it.
+/// Sends a translated reply from its exit node. Any node may send from an ingress address, even if it is not
+/// the holder.
 #[inline(always)]
 pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
-    if source_be.is_of_host() {
+    if source_be.is_host_placeholder() {
         return to_host(skb);
     }
     let Some(own) = (unsafe { OWN_ADDRESSES.get(source_be.address()) }) else {
@@ -330,7 +336,7 @@ pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
     to_neighbour(skb, ifindex)
 }
 
-/// To the node's own sockets.
+/// Delivers the packet to the node's own sockets.
 #[inline(always)]
 fn to_host(skb: &mut Skb) -> Code {
     if set_macs(skb, host_mac(), GATEWAY_MAC).is_err() {
@@ -339,12 +345,12 @@ fn to_host(skb: &mut Skb) -> Code {
     out_of(skb, host_ifindex())
 }
 
-/// Who tells a container about a packet that is too big.
+/// The source address of "packet too big" errors to a container.
 #[inline(always)]
-fn gateway_of<A: Family>(work: &Work<A>) -> A {
+fn gateway_of<A: Family>(scratch: &Scratch<A>) -> A {
     // SAFETY: plain numbers that user space replaces as a whole.
-    match unsafe { NETWORKS.get(work.network | A::SIDE) } {
+    match unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) } {
         Some(network) => A::of(&network.gateway),
-        None => work.headers.destination_be,
+        None => scratch.headers.destination_be,
     }
 }

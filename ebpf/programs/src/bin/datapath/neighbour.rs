@@ -1,21 +1,21 @@
-//! Answers IPv6 neighbour discovery requests from containers. Drops forged neighbour messages, router advertisements and redirects.
-//! Also keeps a node without the lease from answering for an ingress address.
+//! Answers IPv6 neighbour discovery requests from containers. Drops forged neighbour messages, router
+//! advertisements and redirects. Also keeps a node without the lease from answering for an ingress address.
 //! See `src/neighbour.rs` for the message format, and `arp.rs` for IPv4.
 
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SIDE_V6, SourceKey};
+use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, KEY_V6, OWN_INGRESS, SourceKey};
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::ICMPV6;
 use skep_ebpf_programs::neighbour::{
-    ADVERTISEMENT, ANSWER, REDIRECT, ROUTER_ADVERTISEMENT, SOLICITATION, advertise, target,
+    ADVERTISEMENT, ADVERTISEMENT_LEN, REDIRECT, ROUTER_ADVERTISEMENT, SOLICITATION, advertise, target,
 };
 use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::arp::{now_ns, until_ns};
 use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
+use crate::scratch::Scratch;
 use crate::send::{endpoint_key, into_peer, set_macs};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
-use crate::work::Work;
 
 /// First 16 bits of link-local addresses that containers give themselves.
 const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
@@ -25,46 +25,53 @@ const NEXT_HEADER_OFFSET: usize = L3 + 6;
 const TYPE_OFFSET: usize = L3 + Address::HEADER;
 const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
 
-/// The frame's sender is the container itself; `work.network` is the interface's. Probes of one's own address and announcements are swallowed:
-/// addresses are given out once.
+/// Handles neighbour discovery from a container whose source MAC is verified. `scratch.network` must be the
+/// interface's network. Duplicate address detection and advertisements are dropped, because addresses cannot
+/// conflict.
 #[inline(never)]
-pub fn from_container(skb: &mut Skb, work: &mut Work<Address>) -> Code {
-    let kind = work.headers.icmp_type;
+pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
+    let kind = scratch.headers.icmp_type;
     if kind == ROUTER_ADVERTISEMENT || kind == REDIRECT {
         return drop(DropReason::RouterClaim);
     }
     if kind != SOLICITATION && kind != ADVERTISEMENT {
         return drop(DropReason::UnsupportedProtocol);
     }
-    let Some(target) = target(skb, &work.headers) else {
+    let Some(target) = target(skb, &scratch.headers) else {
         return drop(DropReason::Malformed);
     };
-    let asker = work.headers.source_be;
-    let own = if kind == ADVERTISEMENT { target } else { asker };
+    let requester = scratch.headers.source_be;
+    let own = if kind == ADVERTISEMENT { target } else { requester };
     if !own.is_none() && !is_link_local(&own) {
         let key = SourceKey {
-            container: work.container,
+            container: scratch.container,
             address: own,
         };
         // SAFETY: plain numbers.
         let Some(source) = (unsafe { SOURCES.get(key) }) else {
             return drop(DropReason::SpoofedNeighbour);
         };
-        // A reply may leave by another interface than its address belongs to; then so does the question for its next hop.
-        if !is_neighbour(work.network, &target) {
-            work.network = source.network;
+        // A container may send a reply, and thus its solicitation, on an interface that does not have the
+        // source address.
+        if !is_neighbour(scratch.network, &target) {
+            scratch.network = source.network;
         }
     }
-    if kind == ADVERTISEMENT || asker.is_none() || asker == target || !is_neighbour(work.network, &target) {
+    if kind == ADVERTISEMENT
+        || requester.is_none()
+        || requester == target
+        || !is_neighbour(scratch.network, &target)
+    {
         return drop(DropReason::NeighbourUnknown);
     }
-    answer(skb, &target, &asker)
+    respond(skb, &target, &requester)
 }
 
 /// Whether an IPv6 packet is a neighbour solicitation without extension headers.
 #[inline(always)]
 pub fn is_solicitation(skb: &Skb) -> bool {
-    // The compiler packs the result of `load` into a register that is undefined after an error, which the verifier refuses.
+    // The compiler packs the result of `load` into a register that is undefined after an error, which the
+    // verifier refuses.
     let mut byte = [0];
     skb.load_into(NEXT_HEADER_OFFSET, &mut byte).is_ok()
         && byte[0] == ICMPV6
@@ -72,15 +79,16 @@ pub fn is_solicitation(skb: &Skb) -> bool {
         && byte[0] == SOLICITATION
 }
 
-/// Handles a solicitation from outside, and leaves other packets undecided. The holder's kernel answers for an ingress address. A node
-/// whose agent hangs keeps the address for longer than its lease, so its kernel must not see the solicitation.
+/// Handles a solicitation from outside, and leaves other packets undecided. The holder's kernel answers for
+/// an ingress address. A node whose agent hangs keeps the address for longer than its lease, so its kernel
+/// must not see the solicitation.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     if !is_solicitation(skb) {
         return UNDECIDED;
     }
     let mut target = Address::default();
-    if skb.load_long_address(TARGET_OFFSET, &mut target).is_err() {
+    if skb.load_ipv6_address(TARGET_OFFSET, &mut target).is_err() {
         return PASS;
     }
     // SAFETY: plain numbers that user space replaces as a whole.
@@ -92,14 +100,14 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
 }
 
 #[inline(always)]
-fn answer(skb: &mut Skb, target: &Address, asker: &Address) -> Code {
+fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Code {
     let Ok(macs) = skb.load::<12>(0) else {
         return drop(DropReason::ReplyFailed);
     };
     let sender = [macs[6], macs[7], macs[8], macs[9], macs[10], macs[11]];
     let made = skb
-        .resize(ANSWER as u32)
-        .and_then(|()| advertise(skb, target, asker, GATEWAY_MAC))
+        .resize(ADVERTISEMENT_LEN as u32)
+        .and_then(|()| advertise(skb, target, requester, GATEWAY_MAC))
         .and_then(|()| set_macs(skb, sender, GATEWAY_MAC));
     if made.is_err() {
         return drop(DropReason::ReplyFailed);
@@ -114,10 +122,10 @@ fn is_link_local(address: &Address) -> bool {
     first[0] == LINK_LOCAL[0] && first[1] & 0xc0 == LINK_LOCAL[1]
 }
 
-/// Has the network such an address?
+/// Whether the address exists in the network.
 #[inline(always)]
 fn is_neighbour(network: u32, target: &Address) -> bool {
     // SAFETY: plain numbers that user space replaces as a whole.
     unsafe { ENDPOINTS.get(endpoint_key(network, *target)) }.is_some()
-        || unsafe { NETWORKS.get(network | SIDE_V6) }.is_some_and(|n| n.gateway == *target)
+        || unsafe { NETWORKS.get(network | KEY_V6) }.is_some_and(|n| n.gateway == *target)
 }

@@ -1,32 +1,33 @@
-//! Handles VXLAN packets from other nodes. A packet is dropped if the sending node is unknown, or if the packet's source address does
-//! not belong to that node. Packets for a network that is not on this node are dropped too. So are packets of an encrypted network
-//! that arrive outside the tunnel. `mesh.rs` handles packets of published ports.
+//! Handles VXLAN packets from other nodes. A packet is dropped if the sending node is unknown, or if the
+//! packet's source address does not belong to that node. Packets for a network that is not on this node are
+//! dropped too. So are packets of an encrypted network that arrive outside the tunnel. `mesh.rs` handles
+//! packets of published ports.
 
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_ENCRYPTED, ETHERTYPE_ROUTES, ETHERTYPE_TEST, FLOW_INGRESS, MESH_DEDICATED,
     MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED,
-    ORIGIN_HOST, ORIGIN_UPLINK, is_of_tunnel,
+    ORIGIN_HOST, ORIGIN_UPLINK, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
 use skep_ebpf_programs::parse::{self, Ethernet};
-use skep_ebpf_programs::suspect::suspicion;
+use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
 use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
+use crate::scratch::{RETURN_MESH, Scratch};
 use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop, refuse};
-use crate::work::{BACK_MESH, Work};
-use crate::{flow_routes, flows, mesh, routed, shortcut, vip};
+use crate::{fast_path, flow_routes, flows, mesh, routed, vip};
 
 #[inline(always)]
-pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    work.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
-    let encrypted = work.encrypted != 0;
+pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    scratch.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
+    let encrypted = scratch.encrypted != 0;
     let Some((peer, vni)) = sender(skb, encrypted) else {
         return drop(DropReason::UnknownPeer);
     };
@@ -37,26 +38,29 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         return match ethernet.ethertype {
             ETHERTYPE_TEST => PASS,
             ETHERTYPE_ROUTES if is_mesh_encrypted(peer) != encrypted => drop(DropReason::WrongWay),
-            ETHERTYPE_ROUTES if A::SIDE == 0 && vni == mesh_vni() => flow_routes::receive(skb, work, peer),
+            ETHERTYPE_ROUTES if A::KEY_BIT == 0 && vni == mesh_vni() => {
+                flow_routes::receive(skb, scratch, peer)
+            }
             _ => drop(DropReason::UnsupportedProtocol),
         };
     }
-    if read_headers(skb, work) == 0 {
+    if read_headers(skb, scratch) == 0 {
         return drop(DropReason::Malformed);
     }
-    if let Some(reason) = suspicion(&work.headers) {
+    if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
     if vni == mesh_vni() || vni == mesh_vni_forwarded() {
         if is_mesh_encrypted(peer) != encrypted {
             return drop(DropReason::WrongWay);
         }
-        return from_mesh(skb, work, &ethernet, vni == mesh_vni(), peer);
+        return from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
     }
-    work.network = vni;
-    let code = from_network(skb, work, peer);
-    if A::SIDE == 0 && (code == drop(DropReason::NoSuchEndpoint) || code == drop(DropReason::PeerSpoofed)) {
-        return routed::from_peer(skb, work, peer, code);
+    scratch.network = vni;
+    let code = from_network(skb, scratch, peer);
+    if A::KEY_BIT == 0 && (code == drop(DropReason::NoSuchEndpoint) || code == drop(DropReason::PeerSpoofed))
+    {
+        return routed::from_peer(skb, scratch, peer, code);
     }
     code
 }
@@ -64,8 +68,8 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
 /// Returns the index of the sending node, and the VNI.
 #[inline(always)]
 fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
-    if let Some(unpacked) = shortcut::unpacked() {
-        return Some((ipv4_peer(unpacked.remote, encrypted)?, unpacked.vni));
+    if let Some(outer) = fast_path::take_outer_header() {
+        return Some((ipv4_peer(outer.remote, encrypted)?, outer.vni));
     }
     match sender_by_tunnel_key(skb, encrypted) {
         0 => None,
@@ -73,17 +77,19 @@ fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
     }
 }
 
-/// `remote` is in host order. An address inside the tunnel counts only there, because anybody can forge it outside.
+/// `remote` is in host order. An address inside the tunnel counts only there, because anybody can forge it
+/// outside.
 #[inline(always)]
 fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
-    if encrypted != is_of_tunnel(remote) {
+    if encrypted != is_tunnel_address(remote) {
         return None;
     }
     // SAFETY, here and below: plain numbers that user space replaces as a whole.
     unsafe { PEERS.get(Address::v4(remote.to_be())) }.copied()
 }
 
-/// Returns the VNI in the upper half and the node in the lower half, or 0. This is a separate function to save stack.
+/// Returns the VNI in the upper half and the node in the lower half, or 0. This is a separate function to
+/// save stack.
 #[inline(never)]
 fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
     // SAFETY: all zero is a valid key. The helper fills 28 bytes, with the address of the requested family.
@@ -107,18 +113,18 @@ fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
 }
 
 #[inline(never)]
-fn from_network<A: Family>(skb: &mut Skb, work: &mut Work<A>, peer: u32) -> Code {
-    let destination_be = work.headers.destination_be;
-    // An error may be of a router on the way: what it is about has to be the peer's.
-    let source_be = if work.headers.form == FORM_ERROR {
-        work.headers.tuple.source_be
+fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -> Code {
+    let destination_be = scratch.headers.destination_be;
+    // An ICMP error may come from a router, so check the address in the quoted packet instead.
+    let source_be = if scratch.headers.form == FORM_ERROR {
+        scratch.headers.tuple.source_be
     } else {
-        work.headers.source_be
+        scratch.headers.source_be
     };
-    let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(work.network, destination_be)) }) else {
-        return drop(why_nobody(work));
+    let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
+        return drop(unknown_endpoint_reason(scratch));
     };
-    if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (work.encrypted != 0) {
+    if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.encrypted != 0) {
         return drop(DropReason::WrongWay);
     }
     let ifindex = destination.ifindex;
@@ -126,36 +132,36 @@ fn from_network<A: Family>(skb: &mut Skb, work: &mut Work<A>, peer: u32) -> Code
     if ifindex == 0 {
         return drop(DropReason::NotLocal);
     }
-    match unsafe { ENDPOINTS.get(endpoint_key(work.network, source_be)) } {
-        Some(source) if source.node == peer => work.source_vip_be = A::of(&source.vip),
+    match unsafe { ENDPOINTS.get(endpoint_key(scratch.network, source_be)) } {
+        Some(source) if source.node == peer => scratch.source_vip_be = A::of(&source.vip),
         _ => return drop(DropReason::PeerSpoofed),
     }
-    if !flows::fragment_ports(work) {
+    if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
     }
-    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, work) != 0 {
+    if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
 
-/// What is wrong with a packet to an address that nobody has.
+/// The drop reason for a destination that has no endpoint.
 #[inline(always)]
-fn why_nobody<A: Family>(work: &Work<A>) -> DropReason {
-    match unsafe { NETWORKS.get(work.network | A::SIDE) } {
+fn unknown_endpoint_reason<A: Family>(scratch: &Scratch<A>) -> DropReason {
+    match unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) } {
         None => DropReason::UnknownNetwork,
-        Some(network) if (network.flags & NETWORK_ENCRYPTED != 0) != (work.encrypted != 0) => {
+        Some(network) if (network.flags & NETWORK_ENCRYPTED != 0) != (scratch.encrypted != 0) => {
             DropReason::WrongWay
         }
         Some(_) => DropReason::NoSuchEndpoint,
     }
 }
 
-/// The inner MACs say where the packet is on its way.
+/// Handles a routing mesh packet. Its inner MAC addresses hold the mesh header.
 #[inline(never)]
 fn from_mesh<A: Family>(
     skb: &mut Skb,
-    work: &mut Work<A>,
+    scratch: &mut Scratch<A>,
     ethernet: &Ethernet,
     first_hop: bool,
     peer: u32,
@@ -164,7 +170,8 @@ fn from_mesh<A: Family>(
         return drop(DropReason::Malformed);
     };
     if header.kind == MESH_REPLY {
-        let (source_be, client_be) = (work.headers.source_be, work.headers.destination_be);
+        let source_be = scratch.headers.source_be;
+        let client_be = scratch.headers.destination_be;
         return mesh::leave(skb, source_be, client_be);
     }
     let action = match header.kind {
@@ -172,30 +179,31 @@ fn from_mesh<A: Family>(
         MESH_MISS if header.node == node() => Action::Miss,
         _ => return drop(DropReason::Malformed),
     };
-    let (entry, hop) = (header.node, header.hop);
+    let entry = header.node;
+    let hop = header.hop;
     if (first_hop && (hop != 1 || entry != peer)) || hop == 0 || hop > MAX_HOPS {
         return drop(DropReason::MeshLoop);
     }
-    work.entry = entry;
-    work.mesh = State {
+    scratch.entry = entry;
+    scratch.mesh = State {
         target: 0,
         cursor: header.cursor,
         action,
         hop,
         unsettled: header.flags & MESH_UNSETTLED != 0,
     };
-    work.back = BACK_MESH;
+    scratch.return_path = RETURN_MESH;
     let ingress = header.flags & MESH_INGRESS != 0;
-    work.flags = if ingress { u32::from(FLOW_INGRESS) } else { 0 };
-    work.dedicated = u32::from(header.flags & MESH_DEDICATED);
-    let from_host = work.headers.tuple.destination_be.is_of_host();
-    work.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
-    work.network = 0;
-    if !flows::fragment_ports(work) {
+    scratch.flags = if ingress { u32::from(FLOW_INGRESS) } else { 0 };
+    scratch.dedicated = u32::from(header.flags & MESH_DEDICATED);
+    let from_host = scratch.headers.tuple.destination_be.is_host_placeholder();
+    scratch.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
+    scratch.network = 0;
+    if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
     }
-    if !mesh::look_up(work) {
+    if !mesh::look_up(scratch) {
         return refuse(DropReason::NoBackend);
     }
-    mesh::forward(skb, work)
+    mesh::forward(skb, scratch)
 }

@@ -1,30 +1,30 @@
 //! Carries IPv4 packets from and to the networks that a container routes for (`skep.network.sources`).
 //!
-//! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets packets only from containers
-//! that have a route through it, and cannot attract traffic by its label alone.
+//! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets
+//! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, EndpointValue, GATEWAY_MAC,
 };
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::suspect::suspicion;
+use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
 use crate::global::global;
 use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
+use crate::scratch::Scratch;
 use crate::send::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
-use crate::work::Work;
 
 global! {
     /// Forwards a container's packet from or to a routed network. Returns `otherwise` for any other packet.
-    pub fn from_container(skb, work, otherwise) = send
+    pub fn from_container(skb, scratch, otherwise) = send
 }
 
 global! {
     /// Delivers such a packet from the node `peer`. Returns `otherwise` for any other packet.
-    pub fn from_peer(skb, work, peer, otherwise) = receive
+    pub fn from_peer(skb, scratch, peer, otherwise) = receive
 }
 
 /// The MAC address with which ARP answers for `address_be`. Only routers need one of their own.
@@ -37,7 +37,8 @@ pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
     }
 }
 
-/// The address that an ARP sender must own. A router may ask from its address in a routed network, such as that of its tunnel.
+/// The address that an ARP sender must own. A router may ask from its address in a routed network, such as
+/// that of its tunnel.
 #[inline(always)]
 pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
     if owns(network, tail(mac), sender_be) {
@@ -54,30 +55,30 @@ pub fn has_next_hop(skb: &Skb) -> bool {
 }
 
 #[inline(always)]
-fn send<A: Family>(skb: &mut Skb, work: &mut Work<A>, otherwise: Code) -> Code {
+fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Code) -> Code {
     let (Some(interface), Some(ethernet)) = (unsafe { INTERFACES.get(skb.ifindex()) }, parse::ethernet(skb))
     else {
         return otherwise;
     };
     let sender_be = A::of(&interface.address);
-    let hop_be = endpoint_of(ethernet.destination, work.headers.destination_be);
-    let Some(hop) = next_hop(work, interface.network, sender_be, hop_be) else {
+    let hop_be = endpoint_of(ethernet.destination, scratch.headers.destination_be);
+    let Some(hop) = next_hop(scratch, interface.network, sender_be, hop_be) else {
         return otherwise;
     };
-    if let Some(reason) = suspicion(&work.headers) {
+    if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
     if hop.ifindex != 0 {
         return to_local(skb, hop_be.mac(0), hop.ifindex);
     }
-    work.mtu = interface.site.mtu;
-    work.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
-    let remote = remote_of(work, hop.node);
+    scratch.mtu = interface.network_config.mtu;
+    scratch.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
+    let remote = remote_of(scratch, hop.node);
     if remote == 0 {
         return refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &work.headers, work.mtu) {
-        work.teller_be = A::of(&interface.site.gateway);
+    if is_too_big(skb, &scratch.headers, scratch.mtu) {
+        scratch.icmp_source_be = A::of(&interface.network_config.gateway);
         return TOO_BIG;
     }
     if set_macs(skb, hop_be.mac(0), sender_be.mac(0)).is_err() {
@@ -87,35 +88,36 @@ fn send<A: Family>(skb: &mut Skb, work: &mut Work<A>, otherwise: Code) -> Code {
 }
 
 #[inline(always)]
-fn receive<A: Family>(skb: &mut Skb, work: &mut Work<A>, peer: u32, otherwise: Code) -> Code {
+fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherwise: Code) -> Code {
     let Some(ethernet) = parse::ethernet(skb) else {
         return otherwise;
     };
-    let sender_be = endpoint_of(ethernet.source, work.headers.source_be);
-    let hop_be = endpoint_of(ethernet.destination, work.headers.destination_be);
-    let Some(hop) = next_hop(work, work.network, sender_be, hop_be) else {
+    let sender_be = endpoint_of(ethernet.source, scratch.headers.source_be);
+    let hop_be = endpoint_of(ethernet.destination, scratch.headers.destination_be);
+    let Some(hop) = next_hop(scratch, scratch.network, sender_be, hop_be) else {
         return otherwise;
     };
-    let sender = unsafe { ENDPOINTS.get(endpoint_key(work.network, sender_be)) };
+    let sender = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, sender_be)) };
     let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
     if sender.is_none_or(|sender| sender.node != peer)
         || hop.ifindex == 0
-        || is_encrypted != (work.encrypted != 0)
+        || is_encrypted != (scratch.encrypted != 0)
     {
         return otherwise;
     }
     to_local(skb, hop_be.mac(0), hop.ifindex)
 }
 
-/// Returns the endpoint `hop_be`, if the packet's source belongs to the sender and its destination to that endpoint.
+/// Returns the endpoint `hop_be`, if the packet's source belongs to the sender and its destination to that
+/// endpoint.
 #[inline(always)]
 fn next_hop<A: Family>(
-    work: &Work<A>,
+    scratch: &Scratch<A>,
     network: u32,
     sender_be: A,
     hop_be: A,
 ) -> Option<&'static EndpointValue> {
-    let headers = &work.headers;
+    let headers = &scratch.headers;
     // The two sources differ in an ICMP error.
     let is_allowed = owns(network, sender_be, headers.source_be)
         && owns(network, sender_be, headers.tuple.source_be)
@@ -137,7 +139,8 @@ fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
             .is_some_and(|router| router.contains(v4_be))
 }
 
-/// The endpoint that a MAC address names. The gateway's MAC address names none, so the packet's own address counts.
+/// The endpoint that a MAC address names. The gateway's MAC address names none, so the packet's own address
+/// counts.
 #[inline(always)]
 fn endpoint_of<A: Family>(mac: [u8; 6], address_be: A) -> A {
     if tail(mac) == tail(GATEWAY_MAC) {

@@ -1,6 +1,7 @@
-//! Finds the ranked list of tasks (the *row*) for a packet to a published port. A hash of the connection selects the row. With
-//! `skep.ingress.affinity`, only the client's address is hashed. The row is read from the port's table, or computed from the port's
-//! tasks if there is no table. `ebpf/loader/src/core/slots.rs` decides which ports have a table.
+//! Finds the ranked list of tasks (the *row*) for a packet to a published port. A hash of the connection
+//! selects the row. With `skep.ingress.affinity`, only the client's address is hashed. The row is read from
+//! the port's table, or computed from the port's tasks if there is no table. `ebpf/loader/src/core/slots.rs`
+//! decides which ports have a table.
 
 use core::ops::ControlFlow::Continue;
 
@@ -11,52 +12,52 @@ use crate::family::Family;
 use crate::global::global;
 use crate::loops::repeat;
 use crate::maps::{ROWS, TASKS};
-use crate::work::Work;
+use crate::scratch::Scratch;
 
-/// Sets `work.row`. Requires `work.published` and `work.hash`.
+/// Sets `scratch.row`. Requires `scratch.published` and `scratch.hash`.
 #[inline(always)]
-pub fn choose<A: Family>(work: &mut Work<A>) {
-    if work.published.rows_base != NO_ROWS {
-        let row = ROWS.get(work.published.rows_base.wrapping_add(number(work, false)));
-        work.row = row.copied().unwrap_or(Row {
+pub fn choose<A: Family>(scratch: &mut Scratch<A>) {
+    if scratch.published.rows_base != NO_ROWS {
+        let row = ROWS.get(scratch.published.rows_base.wrapping_add(number(scratch, false)));
+        scratch.row = row.copied().unwrap_or(Row {
             tasks: [NO_TASK; COLUMNS],
         });
-    } else if work.published.tasks == 1 {
-        work.row.tasks = [0, NO_TASK, NO_TASK, NO_TASK];
+    } else if scratch.published.tasks == 1 {
+        scratch.row.tasks = [0, NO_TASK, NO_TASK, NO_TASK];
     } else {
-        rank(work, work.published.version, 0);
-        work.row = work.ranking.row();
+        rank(scratch, scratch.published.version, 0);
+        scratch.row = scratch.ranking.row();
     }
 }
 
 /// The number of the packet's row. The `other` row is the one that the opposite affinity would select.
 #[inline(always)]
-fn number<A: Family>(work: &Work<A>, other: bool) -> u32 {
-    let hash = if (work.published.flags & published::BY_CLIENT != 0) == other {
-        work.hash
+fn number<A: Family>(scratch: &Scratch<A>, other: bool) -> u32 {
+    let hash = if (scratch.published.flags & published::BY_CLIENT != 0) == other {
+        scratch.hash
     } else {
-        client_hash(work.published.seed, &work.headers.tuple.source_be.address()) as u32
+        client_hash(scratch.published.seed, &scratch.headers.tuple.source_be.address()) as u32
     };
-    hash & work.published.rows_mask
+    hash & scratch.published.rows_mask
 }
 
 global! {
-    /// Ranks the tasks of a version into `work.ranking`. `other` is 0 or 1, see [`number`].
-    pub fn rank(work, version, other) = rank_version
+    /// Ranks the tasks of a version into `scratch.ranking`. `other` is 0 or 1, see [`number`].
+    pub fn rank(scratch, version, other) = rank_version
 }
 
 #[inline(always)]
-fn rank_version<A: Family>(work: &mut Work<A>, version: u32, other: u32) -> u32 {
-    let number = number(work, other != 0);
-    work.ranking.begin(work.published.seed, number);
-    let records = if version == work.published.version {
-        work.published.tasks
+fn rank_version<A: Family>(scratch: &mut Scratch<A>, version: u32, other: u32) -> u32 {
+    let number = number(scratch, other != 0);
+    scratch.ranking.begin(scratch.published.seed, number);
+    let records = if version == scratch.published.version {
+        scratch.published.tasks
     } else {
-        work.published.records()
+        scratch.published.records()
     };
     repeat(records, move |index| {
-        if let Some(task) = record(work, index).filter(|task| task.is_in(version)) {
-            work.ranking.offer(index as u16, task.into());
+        if let Some(task) = record(scratch, index).filter(|task| task.is_in(version)) {
+            scratch.ranking.offer(index as u16, task.into());
         }
         Continue(())
     });
@@ -65,13 +66,13 @@ fn rank_version<A: Family>(work: &mut Work<A>, version: u32, other: u32) -> u32 
 
 global! {
     /// See `History::last_eviction`.
-    pub fn last_eviction(work, version) = find_last_eviction
+    pub fn last_eviction(scratch, version) = find_last_eviction
 }
 
 #[inline(always)]
-fn find_last_eviction<A: Family>(work: &mut Work<A>, version: u32) -> u32 {
-    work.eviction = 0;
-    let shared = &mut *work;
+fn find_last_eviction<A: Family>(scratch: &mut Scratch<A>, version: u32) -> u32 {
+    scratch.eviction = 0;
+    let shared = &mut *scratch;
     repeat(shared.published.records(), move |index| {
         if let Some(task) = record(shared, index) {
             let eviction = shared.ranking.eviction(index as u16, task, version);
@@ -79,19 +80,19 @@ fn find_last_eviction<A: Family>(work: &mut Work<A>, version: u32) -> u32 {
         }
         Continue(())
     });
-    work.eviction
+    scratch.eviction
 }
 
 /// A current task of the packet's port.
 #[inline(always)]
-pub fn task<A: Family>(work: &Work<A>, index: u32) -> Option<&'static TaskValue> {
-    if index >= work.published.tasks {
+pub fn task<A: Family>(scratch: &Scratch<A>, index: u32) -> Option<&'static TaskValue> {
+    if index >= scratch.published.tasks {
         return None;
     }
-    record(work, index)
+    record(scratch, index)
 }
 
 #[inline(always)]
-fn record<A: Family>(work: &Work<A>, index: u32) -> Option<&'static TaskValue> {
-    TASKS.get(work.published.tasks_base.wrapping_add(index))
+fn record<A: Family>(scratch: &Scratch<A>, index: u32) -> Option<&'static TaskValue> {
+    TASKS.get(scratch.published.tasks_base.wrapping_add(index))
 }

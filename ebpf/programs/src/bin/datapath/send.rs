@@ -1,26 +1,27 @@
-//! Sends packets into a container, out of an interface, or to another node. Checks that each packet fits the path's MTU. Packets of
-//! encrypted networks are sent only through the encrypted tunnel.
+//! Sends packets into a container, out of an interface, or to another node. Checks that each packet fits the
+//! path's MTU. Packets of encrypted networks are sent only through the encrypted tunnel.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer};
 use skep_ebpf_common::{
-    DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NO_WAY, NodeValue, REDIRECT_NEIGH, REDIRECT_PEER,
-    REDIRECT_PLAIN, REDIRECT_TUNNEL,
+    DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NodeValue, REDIRECT_NEIGH, REDIRECT_PEER,
+    REDIRECT_PLAIN, REDIRECT_TUNNEL, UNREACHABLE_NODE,
 };
 use skep_ebpf_programs::headers::Headers;
-use skep_ebpf_programs::packet::{L3, Packet, Refused};
+use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 
 use crate::family::Family;
 use crate::maps::{INTERFACES, NODES};
+use crate::scratch::Scratch;
 use crate::skb::Skb;
-use crate::verdict::{AWAY, Code, REDIRECTED, drop};
-use crate::work::Work;
+use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
-/// An outer address has 32 bits. This number plus a node's index stands for its IPv6 address. No node has a multicast address.
+/// An outer address has 32 bits. This number plus a node's index stands for its IPv6 address. No node has a
+/// multicast address.
 pub const IPV6_NODE: u32 = 0xe000_0000;
 
 #[inline(always)]
-pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<(), Refused> {
+pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<(), AccessError> {
     let d = destination;
     let s = source;
     skb.store(
@@ -31,7 +32,7 @@ pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<
     )
 }
 
-/// Into the container behind a local endpoint's veth.
+/// Delivers the packet to a local container.
 #[inline(always)]
 pub fn to_local(skb: &mut Skb, mac: [u8; 6], ifindex: u32) -> Code {
     if set_macs(skb, mac, GATEWAY_MAC).is_err() {
@@ -43,94 +44,94 @@ pub fn to_local(skb: &mut Skb, mac: [u8; 6], ifindex: u32) -> Code {
 #[inline(always)]
 pub fn into_peer(skb: &mut Skb, ifindex: u32) -> Code {
     skb.set_for_this_host();
-    skb.set_note(1, REDIRECT_PEER);
-    skb.set_note(2, ifindex);
+    skb.set_cb(1, REDIRECT_PEER);
+    skb.set_cb(2, ifindex);
     // SAFETY: helper; with flags 0 it cannot fail, and a vanished device only costs the packet.
     unsafe { bpf_redirect_peer(ifindex, 0) };
     REDIRECTED
 }
 
-/// Out of an interface, frame as it is.
+/// Transmits the frame unchanged on an interface.
 #[inline(always)]
 pub fn out_of(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_note(1, REDIRECT_PLAIN);
-    skb.set_note(2, ifindex);
+    skb.set_cb(1, REDIRECT_PLAIN);
+    skb.set_cb(2, ifindex);
     // SAFETY: as above.
     unsafe { bpf_redirect(ifindex, 0) };
     REDIRECTED
 }
 
-/// Out of an interface, by the route and neighbour of the IP destination.
+/// Transmits the packet on an interface. The kernel resolves the next hop.
 #[inline(always)]
 pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_note(1, REDIRECT_NEIGH);
-    skb.set_note(2, ifindex);
+    skb.set_cb(1, REDIRECT_NEIGH);
+    skb.set_cb(2, ifindex);
     // SAFETY: as above; no parameters: the kernel looks up the next hop.
     unsafe { bpf_redirect_neigh(ifindex, core::ptr::null_mut(), 0, 0) };
     REDIRECTED
 }
 
-/// Outer address of a node for packets of `work.network`, host order; 0: not in the tables. `work.mtu` becomes what fits through
-/// the tunnel to it, if that is less.
+/// Returns a node's outer address for packets of `scratch.network`, in host order, or 0 if the node is
+/// unknown. Lowers `scratch.mtu` to the path MTU.
 #[inline(always)]
-pub fn remote_of<A: Family>(work: &mut Work<A>, node: u32) -> u32 {
+pub fn remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
     // SAFETY, here and below: plain numbers, written by user space as a whole.
     let Some(peer) = (unsafe { NODES.get(node) }) else {
         return 0;
     };
-    if work.encrypted == 0 {
-        return in_the_clear(work, node, peer);
+    if scratch.encrypted == 0 {
+        return plaintext_remote(scratch, node, peer);
     }
-    narrow(work, peer.encrypted_mtu);
+    clamp_mtu(scratch, peer.encrypted_mtu);
     if peer.tunnel_be == 0 {
-        NO_WAY
+        UNREACHABLE_NODE
     } else {
         u32::from_be(peer.tunnel_be)
     }
 }
 
-/// The same for packets of published ports.
+/// Like [`remote_of`], for routing mesh packets.
 #[inline(always)]
-pub fn mesh_remote_of<A: Family>(work: &mut Work<A>, node: u32) -> u32 {
+pub fn mesh_remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
     let Some(peer) = (unsafe { NODES.get(node) }) else {
         return 0;
     };
     if peer.mesh_be == 0 {
-        return in_the_clear(work, node, peer);
+        return plaintext_remote(scratch, node, peer);
     }
-    narrow(work, peer.encrypted_mtu);
+    clamp_mtu(scratch, peer.encrypted_mtu);
     u32::from_be(peer.mesh_be)
 }
 
 #[inline(always)]
-fn in_the_clear<A: Family>(work: &mut Work<A>, node: u32, peer: &NodeValue) -> u32 {
-    narrow(work, peer.mtu);
+fn plaintext_remote<A: Family>(scratch: &mut Scratch<A>, node: u32, peer: &NodeValue) -> u32 {
+    clamp_mtu(scratch, peer.mtu);
     peer.underlay.to_v4().map_or(IPV6_NODE | node, u32::from_be)
 }
 
 #[inline(always)]
-fn narrow<A: Family>(work: &mut Work<A>, mtu: u32) {
-    if mtu != 0 && mtu < work.mtu {
-        work.mtu = mtu;
+fn clamp_mtu<A: Family>(scratch: &mut Scratch<A>, mtu: u32) {
+    if mtu != 0 && mtu < scratch.mtu {
+        scratch.mtu = mtu;
     }
 }
 
-/// Do packets of published ports between this node and the other have to be encrypted?
+/// Whether routing mesh packets to and from `node` must be encrypted.
 #[inline(always)]
 pub fn is_mesh_encrypted(node: u32) -> bool {
     unsafe { NODES.get(node) }.is_some_and(|peer| peer.mesh_be != 0)
 }
 
-/// A packet of the mesh through the VXLAN device to a node.
+/// Sends a routing mesh packet to another node.
 #[inline(always)]
 pub fn to_mesh_node<A: Family>(
     skb: &mut Skb,
-    work: &mut Work<A>,
+    scratch: &mut Scratch<A>,
     vni: u32,
     node: u32,
     header: MeshHeader,
 ) -> Code {
-    let remote = mesh_remote_of(work, node);
+    let remote = mesh_remote_of(scratch, node);
     if remote == 0 {
         return drop(DropReason::DeadNode);
     }
@@ -141,39 +142,39 @@ pub fn to_mesh_node<A: Family>(
     to_remote_node(skb, vni, remote)
 }
 
-/// To an endpoint behind an outer address, in its network.
+/// Sends the packet to an endpoint on the node with the outer address `remote`.
 #[inline(always)]
-pub fn through_tunnel<A: Family>(skb: &mut Skb, work: &Work<A>, address_be: A, remote: u32) -> Code {
-    // The other node puts the container's own there.
+pub fn through_tunnel<A: Family>(skb: &mut Skb, scratch: &Scratch<A>, address_be: A, remote: u32) -> Code {
+    // The receiving node sets the container's real MAC address.
     if set_macs(skb, address_be.mac(0), GATEWAY_MAC).is_err() {
         return drop(DropReason::RewriteFailed);
     }
-    to_remote_node(skb, work.network, remote)
+    to_remote_node(skb, scratch.network, remote)
 }
 
-/// Interface by which the route to `destination_be` leaves for a packet from `source_be`; 0: none, or the node itself.
+/// Looks up the egress interface. Returns 0 if there is no route, or if the destination is local.
 #[inline(never)]
 pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
     // SAFETY: all zero is valid.
-    let mut question: FibLookup = unsafe { core::mem::zeroed() };
-    question.family = A::NUMBER;
-    question.ifindex = skb.ifindex();
+    let mut params: FibLookup = unsafe { core::mem::zeroed() };
+    params.family = A::NUMBER;
+    params.ifindex = skb.ifindex();
     // Without a length, the lookup fails for a packet that exceeds the interface's MTU.
-    question.__bindgen_anon_1.tot_len = A::HEADER as u16;
-    A::set_route(&mut question, source_be, destination_be);
+    params.__bindgen_anon_1.tot_len = A::HEADER as u16;
+    A::set_route(&mut params, source_be, destination_be);
     let size = size_of::<FibLookup>() as i32;
-    // SAFETY: helper; the question has the size that it is told.
-    let answer = unsafe { bpf_fib_lookup(skb.raw().cast(), &mut question, size, 0) };
-    // A neighbour that is not known yet is found by the redirect.
-    if answer == i64::from(BPF_FIB_LKUP_RET_SUCCESS) || answer == i64::from(BPF_FIB_LKUP_RET_NO_NEIGH) {
-        question.ifindex
+    // SAFETY: `size` is the size of `params`.
+    let result = unsafe { bpf_fib_lookup(skb.raw().cast(), &mut params, size, 0) };
+    // The redirect resolves an unknown neighbour.
+    if result == i64::from(BPF_FIB_LKUP_RET_SUCCESS) || result == i64::from(BPF_FIB_LKUP_RET_NO_NEIGH) {
+        params.ifindex
     } else {
         0
     }
 }
 
-/// Would the node's stack bring the packet to a container? It has routes to all that are here; that nobody uses them to get
-/// into a network is not left to the node's firewall, which anybody may flush.
+/// Whether the node's stack would route the packet to a local container. The programs check this themselves,
+/// because anybody may flush the firewall.
 #[inline(always)]
 pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> bool {
     let ifindex = route(skb, headers.source_be, headers.destination_be);
@@ -181,33 +182,33 @@ pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> boo
     ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some()
 }
 
-/// To a node's outer address. The inner MACs are set already.
+/// Marks the packet for encapsulation to the outer address `remote`. The inner MAC addresses must be set.
 #[inline(always)]
 pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Code {
-    if remote == NO_WAY {
-        // The key is on its way, as the node's containers are: no reason to refuse.
+    if remote == UNREACHABLE_NODE {
+        // The key will arrive soon, so drop silently and let the sender retry.
         return drop(DropReason::NoTunnel);
     }
-    skb.set_note(3, vni);
-    skb.set_note(4, remote);
-    AWAY
+    skb.set_cb(3, vni);
+    skb.set_cb(4, remote);
+    TO_TUNNEL
 }
 
-/// Out of the interface that leads to another node's outer address.
+/// Transmits a packet for another node, on a VXLAN device or an uplink.
 #[inline(always)]
 pub fn out_by_tunnel(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_note(1, REDIRECT_TUNNEL);
-    skb.set_note(2, ifindex);
+    skb.set_cb(1, REDIRECT_TUNNEL);
+    skb.set_cb(2, ifindex);
     // SAFETY: as above.
     unsafe { bpf_redirect(ifindex, 0) };
     REDIRECTED
 }
 
-/// Would a node refuse this packet, or cut it to pieces at a ruinous price? Without the sender's leave to fragment, or
-/// with segments that are too big, it must be told; a single datagram that may be fragmented may go.
+/// Whether the sender must get a "packet too big" error. That applies to oversized packets with DF, and to
+/// oversized GSO segments, which are very costly to fragment. Other packets may be fragmented.
 #[inline(always)]
 pub fn is_too_big<A: Family>(skb: &Skb, headers: &Headers<A>, mtu: u32) -> bool {
-    let mtu = mtu.max(A::SMALLEST_MTU);
+    let mtu = mtu.max(A::MIN_MTU);
     let segment = skb.segment_size();
     if segment != 0 {
         return segment + u32::from(headers.l4) - L3 as u32 + u32::from(headers.l4_header) > mtu;

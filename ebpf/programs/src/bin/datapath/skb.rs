@@ -1,5 +1,5 @@
-//! Implements the packet interface of `src/packet.rs` for the kernel's `__sk_buff`. Uses eBPF helper functions to read and write
-//! bytes, resize the packet, update checksums and make room for tunnel headers.
+//! Implements the packet interface of `src/packet.rs` for the kernel's `__sk_buff`. Uses eBPF helper
+//! functions to read and write bytes, resize the packet, update checksums and make room for tunnel headers.
 
 use core::mem::MaybeUninit;
 
@@ -15,16 +15,17 @@ use aya_ebpf::helpers::{
 };
 use skep_ebpf_common::Address;
 use skep_ebpf_programs::headers::ETHERTYPE_IPV6;
-use skep_ebpf_programs::packet::{L3, Packet, Refused};
+use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 
 pub struct Skb(*mut __sk_buff);
 
 #[inline(always)]
-fn check(result: i64) -> Result<(), Refused> {
-    if result == 0 { Ok(()) } else { Err(Refused) }
+fn check(result: i64) -> Result<(), AccessError> {
+    if result == 0 { Ok(()) } else { Err(AccessError) }
 }
 
-// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every access.
+// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every
+// access.
 impl Skb {
     #[inline(always)]
     pub fn new(pointer: *mut __sk_buff) -> Self {
@@ -41,7 +42,7 @@ impl Skb {
         unsafe { (*self.0).ifindex }
     }
 
-    /// From the Ethernet header on, in bytes.
+    /// The length in bytes, including the Ethernet header.
     #[inline(always)]
     pub fn length(&self) -> u32 {
         unsafe { (*self.0).len }
@@ -63,10 +64,10 @@ impl Skb {
         unsafe { (*self.0).vlan_present * ((*self.0).vlan_tci & 0xfff) }
     }
 
-    /// Prepends an Ethernet header with zero addresses. The stack skips that header if the packet passes (Linux commit 84316ca4e100),
-    /// and a redirect to a device without such headers removes it.
+    /// Prepends an Ethernet header with zero addresses. The stack skips that header if the packet passes
+    /// (Linux commit 84316ca4e100), and a redirect to a device without such headers removes it.
     #[inline(always)]
-    pub fn push_ethernet(&mut self) -> Result<(), Refused> {
+    pub fn push_ethernet(&mut self) -> Result<(), AccessError> {
         check(unsafe { bpf_skb_change_head(self.0, L3 as u32, 0) })?;
         self.store(L3 - 2, &self.ethertype().to_be_bytes())
     }
@@ -77,19 +78,19 @@ impl Skb {
         unsafe { (*self.0).gso_size }
     }
 
-    /// Packets on the wire that it becomes; 0: one.
+    /// The number of GSO segments; 0 for a single packet.
     #[inline(always)]
     pub fn segments(&self) -> u32 {
         unsafe { (*self.0).gso_segs }
     }
 
     #[inline(always)]
-    pub fn note(&self, slot: usize) -> u32 {
+    pub fn cb(&self, slot: usize) -> u32 {
         unsafe { (*self.0).cb[slot] }
     }
 
     #[inline(always)]
-    pub fn set_note(&mut self, slot: usize, value: u32) {
+    pub fn set_cb(&mut self, slot: usize, value: u32) {
         unsafe { (*self.0).cb[slot] = value };
     }
 
@@ -98,7 +99,7 @@ impl Skb {
         unsafe { (*self.0).pkt_type == 3 }
     }
 
-    /// PACKET_HOST: else ip_rcv drops what was addressed to another MAC.
+    /// Sets PACKET_HOST. Otherwise, `ip_rcv` drops a packet that was addressed to another MAC.
     #[inline(always)]
     pub fn set_for_this_host(&mut self) {
         unsafe {
@@ -108,10 +109,10 @@ impl Skb {
         }
     }
 
-    /// Bytes that lie in the first part of the packet, which headers do as a rule. A call of the kernel to copy them costs more than
-    /// all that is done with them, above all where each return is slowed down against speculation.
+    /// Returns a pointer if the bytes are in the linear data, as headers usually are. This avoids a helper
+    /// call, which is costly, especially with Spectre mitigations.
     #[inline(always)]
-    fn near<T>(&self, offset: usize) -> Option<*const T> {
+    fn direct_access<T>(&self, offset: usize) -> Option<*const T> {
         let (begin, end) = unsafe { ((*self.0).data as usize, (*self.0).data_end as usize) };
         let at = begin + offset;
         (at + size_of::<T>() <= end).then_some(at as *const T)
@@ -124,57 +125,58 @@ impl Skb {
         from: &Address,
         to: &Address,
         flags: u64,
-    ) -> Result<(), Refused> {
-        let (from, to) = (from.words_be.as_ptr().cast_mut(), to.words_be.as_ptr().cast_mut());
+    ) -> Result<(), AccessError> {
+        let from = from.words_be.as_ptr().cast_mut();
+        let to = to.words_be.as_ptr().cast_mut();
         let difference = unsafe { bpf_csum_diff(from, 16, to, 16, 0) };
         if difference < 0 {
-            return Err(Refused);
+            return Err(AccessError);
         }
         check(unsafe { bpf_l4_csum_replace(self.0, field as u32, 0, difference as u64, flags) })
     }
 
-    /// Reads bytes to where they are needed.
+    /// Reads bytes directly into `to`.
     #[inline(always)]
-    pub fn load_into<const N: usize>(&self, offset: usize, to: &mut [u8; N]) -> Result<(), Refused> {
+    pub fn load_into<const N: usize>(&self, offset: usize, to: &mut [u8; N]) -> Result<(), AccessError> {
         let to = to.as_mut_ptr().cast();
         check(unsafe { bpf_skb_load_bytes(self.0.cast(), offset as u32, to, N as u32) })
     }
 
-    /// Makes room behind the Ethernet header for the headers of a UDP tunnel that carries Ethernet. A bundle keeps the size of
-    /// its segments, which must fit with the new headers.
+    /// Inserts space for the tunnel headers after the Ethernet header. A GSO packet keeps its segment size,
+    /// so its segments must fit with the new headers.
     #[inline(always)]
-    pub fn wrap(&mut self, bytes: usize) -> Result<(), Refused> {
+    pub fn wrap(&mut self, bytes: usize) -> Result<(), AccessError> {
         const INNER_ETHERNET: u64 = 14 << BPF_ADJ_ROOM_ENCAP_L2_SHIFT;
         let flags = BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH;
         let flags = u64::from(flags | BPF_F_ADJ_ROOM_FIXED_GSO) | INNER_ETHERNET;
         check(unsafe { bpf_skb_adjust_room(self.0, bytes as i32, BPF_ADJ_ROOM_MAC, flags) })
     }
 
-    /// Takes bytes out from behind the Ethernet header.
+    /// Removes bytes after the Ethernet header.
     #[inline(always)]
-    pub fn unwrap(&mut self, bytes: usize) -> Result<(), Refused> {
+    pub fn unwrap(&mut self, bytes: usize) -> Result<(), AccessError> {
         let difference = -(bytes as i32);
         check(unsafe { bpf_skb_adjust_room(self.0, difference, BPF_ADJ_ROOM_MAC, 0) })
     }
 
-    /// Cuts or grows the packet; offloads of its former self are dropped.
+    /// Truncates or extends the packet, and resets its offloads.
     #[inline(always)]
-    pub fn resize(&mut self, length: u32) -> Result<(), Refused> {
+    pub fn resize(&mut self, length: u32) -> Result<(), AccessError> {
         check(unsafe { bpf_skb_change_tail(self.0, length, 0) })
     }
 
-    /// Adds to a transport checksum unless something completes it later. `remainder` in network order.
+    /// Adds to a transport checksum, unless the checksum is offloaded.
     #[inline(always)]
-    pub fn add_to_checksum(&mut self, field: usize, remainder_be: u16) -> Result<(), Refused> {
+    pub fn add_to_checksum(&mut self, field: usize, remainder_be: u16) -> Result<(), AccessError> {
         check(unsafe { bpf_l4_csum_replace(self.0, field as u32, 0, u64::from(remainder_be), 0) })
     }
 }
 
 impl Packet for Skb {
     #[inline(always)]
-    fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], Refused> {
-        if let Some(near) = self.near::<[u8; N]>(offset) {
-            return Ok(unsafe { near.read_unaligned() });
+    fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError> {
+        if let Some(direct_access) = self.direct_access::<[u8; N]>(offset) {
+            return Ok(unsafe { direct_access.read_unaligned() });
         }
         let mut bytes = MaybeUninit::<[u8; N]>::uninit();
         let result =
@@ -185,12 +187,12 @@ impl Packet for Skb {
     }
 
     #[inline(always)]
-    fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), Refused> {
+    fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), AccessError> {
         check(unsafe { bpf_skb_store_bytes(self.0, offset as u32, bytes.as_ptr().cast(), N as u32, 0) })
     }
 
     #[inline(always)]
-    fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), Refused> {
+    fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), AccessError> {
         check(unsafe { bpf_l3_csum_replace(self.0, field as u32, u64::from(from_be), u64::from(to_be), 4) })
     }
 
@@ -201,7 +203,7 @@ impl Packet for Skb {
         from_be: u32,
         to_be: u32,
         udp: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         let flags = 4 | u64::from(BPF_F_PSEUDO_HDR) | zero_flag(udp);
         check(unsafe {
             bpf_l4_csum_replace(self.0, field as u32, u64::from(from_be), u64::from(to_be), flags)
@@ -209,29 +211,30 @@ impl Packet for Skb {
     }
 
     #[inline(always)]
-    fn replace_l4_long_address(
+    fn replace_l4_ipv6_address(
         &mut self,
         field: usize,
         from: &Address,
         to: &Address,
         udp: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AccessError> {
         let flags = u64::from(BPF_F_PSEUDO_HDR) | zero_flag(udp);
         self.replace_by_difference(field, from, to, flags)
     }
 
-    /// For the transport checksum the kernel took the change of an address off its sum over the whole packet (as it has to with
-    /// IPv4). With this flag it puts it back (BPF_F_IPV6, which does without both, is not in kernels before 6.16).
+    /// Updating the transport checksum also adjusted `skb->csum`, which is right only for IPv4.
+    /// BPF_F_RECOMPUTE_CSUM compensates for that. BPF_F_IPV6 would avoid both steps, but needs Linux 6.16.
     #[inline(always)]
-    fn replace_long_address(&mut self, offset: usize, to: &Address) -> Result<(), Refused> {
-        let (from, flags) = (to.words_be.as_ptr().cast(), u64::from(BPF_F_RECOMPUTE_CSUM));
+    fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError> {
+        let from = to.words_be.as_ptr().cast();
+        let flags = u64::from(BPF_F_RECOMPUTE_CSUM);
         check(unsafe { bpf_skb_store_bytes(self.0, offset as u32, from, 16, flags) })
     }
 
     #[inline(always)]
-    fn load_long_address(&self, offset: usize, to: &mut Address) -> Result<(), Refused> {
-        if let Some(near) = self.near::<Address>(offset) {
-            *to = unsafe { near.read_unaligned() };
+    fn load_ipv6_address(&self, offset: usize, to: &mut Address) -> Result<(), AccessError> {
+        if let Some(direct_access) = self.direct_access::<Address>(offset) {
+            *to = unsafe { direct_access.read_unaligned() };
             return Ok(());
         }
         let to = to.words_be.as_mut_ptr().cast();
@@ -239,18 +242,24 @@ impl Packet for Skb {
     }
 
     #[inline(always)]
-    fn store_long_address(&mut self, offset: usize, address: &Address) -> Result<(), Refused> {
+    fn store_ipv6_address(&mut self, offset: usize, address: &Address) -> Result<(), AccessError> {
         let from = address.words_be.as_ptr().cast();
         check(unsafe { bpf_skb_store_bytes(self.0, offset as u32, from, 16, 0) })
     }
 
     #[inline(always)]
-    fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), Refused> {
+    fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), AccessError> {
         self.replace_by_difference(field, from, to, 0)
     }
 
     #[inline(always)]
-    fn replace_l4_word(&mut self, field: usize, from_be: u16, to_be: u16, udp: bool) -> Result<(), Refused> {
+    fn replace_l4_word(
+        &mut self,
+        field: usize,
+        from_be: u16,
+        to_be: u16,
+        udp: bool,
+    ) -> Result<(), AccessError> {
         let flags = 2 | zero_flag(udp);
         check(unsafe {
             bpf_l4_csum_replace(self.0, field as u32, u64::from(from_be), u64::from(to_be), flags)

@@ -1,9 +1,11 @@
-//! eBPF programs on the sockets of a node's own processes. If a process connects to a published port, they redirect the connection.
-//! They also stop processes from binding a published port ("address in use"). See `src/sockets.rs` for the rules.
+//! eBPF programs on the sockets of a node's own processes. If a process connects to a published port, they
+//! redirect the connection. They also stop processes from binding a published port ("address in use"). See
+//! `src/sockets.rs` for the rules.
 //!
-//! The programs run for every process of the machine, so they first check whether the socket is in this node's network namespace. If
-//! the socket dials a published port, the routing mesh's address replaces the destination. The program `from_host` then handles the
-//! packets like those of bridged containers. Replies and getpeername(2) still show the address that was dialed.
+//! The programs run for every process of the machine, so they first check whether the socket is in this
+//! node's network namespace. If the socket dials a published port, the routing mesh's address replaces the
+//! destination. The program `from_host` then handles the packets like those of bridged containers. Replies
+//! and getpeername(2) still show the address that was dialed.
 
 use core::ptr::{read_volatile, write_volatile};
 
@@ -19,9 +21,9 @@ use skep_ebpf_common::state::TCP;
 use skep_ebpf_common::{Address, DialedValue, GUARD_MARK, LocalAddressValue, PublishedKey, published};
 use skep_ebpf_programs::sockets::{self, Node};
 
-use crate::maps::{LOCAL_ADDRESSES, PUBLISHED, is_of_host, mesh_address_be};
+use crate::maps::{LOCAL_ADDRESSES, PUBLISHED, is_host_placeholder, mesh_address_be};
 
-/// What a socket dialed.
+/// Each socket's original destinations.
 #[btf_map]
 static DIALED: SkStorage<DialedValue> = SkStorage::new();
 /// SO_NETNS_COOKIE of the node's namespace.
@@ -44,8 +46,9 @@ enum Family {
 
 struct Socket<'a>(&'a SockAddrContext);
 
-// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every access. Each is
-// volatile, so that none is merged with a neighbour or reached by a computed pointer: the verifier refuses both.
+// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every
+// access. Each is volatile, so that none is merged with a neighbour or reached by a computed pointer: the
+// verifier refuses both.
 impl Socket<'_> {
     #[inline(always)]
     fn is_of_this_node(&self) -> bool {
@@ -99,7 +102,7 @@ impl Socket<'_> {
         unsafe { (*(*self.0.sock_addr).__bindgen_anon_1.sk).mark }
     }
 
-    /// Bound to an IPv6 address that is no mapped one: no IPv4 destination can be reached from there.
+    /// Whether the socket is bound to a native IPv6 address, from which it cannot reach IPv4 destinations.
     #[inline(always)]
     fn is_bound_to_v6(&self) -> bool {
         let source = unsafe { (*(*self.0.sock_addr).__bindgen_anon_1.sk).src_ip6 };
@@ -137,7 +140,7 @@ impl Node for Socket<'_> {
 
     #[inline(always)]
     fn is_served(&mut self, protocol: u16, address: &Address, port_be: u16) -> bool {
-        // SAFETY: all zero is a valid tuple. A source of zeros is nobody's, so no connection is found.
+        // SAFETY: all zero is a valid tuple. Its zero source matches no connected socket.
         let mut tuple: bpf_sock_tuple = unsafe { core::mem::zeroed() };
         let size = match address.to_v4() {
             Some(address_be) => {
@@ -177,38 +180,39 @@ fn dial(context: &SockAddrContext, family: Family) -> i32 {
     if !socket.is_of_this_node() {
         return PROCEED;
     }
-    let (address, port_be) = (socket.address(family), socket.port_be());
+    let address = socket.address(family);
+    let port_be = socket.port_be();
     let protocol = socket.protocol();
-    let Some(stand_in_be) = sockets::destination(&mut socket, protocol, &address, port_be) else {
+    let Some(placeholder_be) = sockets::destination(&mut socket, protocol, &address, port_be) else {
         return PROCEED;
     };
     if matches!(family, Family::V6) && socket.is_bound_to_v6() {
         return PROCEED;
     }
-    // SAFETY: the value is the socket's own; the verifier knows its size. Without memory for it the connection works all
-    // the same, and shows where it leads.
+    // SAFETY: the value belongs to the socket, and the verifier knows its size. If the allocation fails, the
+    // connection still works, but the process sees the translated address.
     let value = unsafe { DIALED.get_or_insert_ptr_mut(context, None) };
     if let Some(value) = unsafe { value.as_mut() } {
-        sockets::remember(value, &address, stand_in_be, port_be);
+        sockets::record_destination(value, &address, placeholder_be, port_be);
     }
-    socket.set_address(family, &Address::v4(stand_in_be));
+    socket.set_address(family, &Address::v4(placeholder_be));
     PROCEED
 }
 
-/// These programs cannot refuse anything.
+/// Shows the original destination to the process. The kernel does not let these hooks fail.
 #[inline(always)]
-fn tell(context: &SockAddrContext, family: Family) -> i32 {
+fn restore_peer(context: &SockAddrContext, family: Family) -> i32 {
     let socket = Socket(context);
-    let Some(stand_in_be) = socket.address(family).to_v4() else {
+    let Some(placeholder_be) = socket.address(family).to_v4() else {
         return PROCEED;
     };
-    if !is_of_host(stand_in_be) || !socket.is_of_this_node() {
+    if !is_host_placeholder(placeholder_be) || !socket.is_of_this_node() {
         return PROCEED;
     }
     // SAFETY: as above.
     let value = unsafe { DIALED.get_ptr_mut(context) };
     if let Some(value) = unsafe { value.as_ref() }
-        && let Some(dialed) = sockets::recall(value, stand_in_be, socket.port_be())
+        && let Some(dialed) = sockets::original_destination(value, placeholder_be, socket.port_be())
     {
         socket.set_address(family, &dialed);
     }
@@ -221,12 +225,13 @@ fn guard(context: &SockAddrContext, family: Family) -> i32 {
     if !socket.is_of_this_node() || socket.mark() == GUARD_MARK {
         return PROCEED;
     }
-    let (address, port_be) = (socket.address(family), socket.port_be());
+    let address = socket.address(family);
+    let port_be = socket.port_be();
     let protocol = socket.protocol();
     if !sockets::is_guarded(&mut socket, protocol, &address, port_be) {
         return PROCEED;
     }
-    // SAFETY: plain numbers. Without this the error were EPERM.
+    // SAFETY: the helper takes only a number. Without this call, the error would be EPERM.
     unsafe { bpf_set_retval(-EADDRINUSE) };
     REFUSE
 }
@@ -243,16 +248,17 @@ macro_rules! program {
 
 program!(socket_connect4, connect4, dial, V4);
 program!(
-    /// IPv4 addresses in their mapped form, and ::1.
+    /// Handles IPv6 sockets, including IPv4-mapped destinations.
     socket_connect6, connect6, dial, V6
 );
 program!(
-    /// The kernel runs it for mapped addresses too; and there is no way from ::1 to IPv4 without connect(2).
+    /// The kernel also runs this hook for IPv4-mapped addresses. There is no `sendmsg6` program, because only
+    /// connect(2) can redirect ::1 to IPv4.
     socket_sendmsg4, sendmsg4, dial, V4
 );
-program!(socket_recvmsg4, recvmsg4, tell, V4);
-program!(socket_recvmsg6, recvmsg6, tell, V6);
-program!(socket_getpeername4, getpeername4, tell, V4);
-program!(socket_getpeername6, getpeername6, tell, V6);
+program!(socket_recvmsg4, recvmsg4, restore_peer, V4);
+program!(socket_recvmsg6, recvmsg6, restore_peer, V6);
+program!(socket_getpeername4, getpeername4, restore_peer, V4);
+program!(socket_getpeername6, getpeername6, restore_peer, V6);
 program!(socket_bind4, bind4, guard, V4);
 program!(socket_bind6, bind6, guard, V6);

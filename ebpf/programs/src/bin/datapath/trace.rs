@@ -1,5 +1,6 @@
-//! Logs what the eBPF programs decided about each packet, for debugging (`cargo xtask demo --trace`). This code is built only with the
-//! feature `trace`, never for an agent. The tracing programs are loaded in place of the programs for `skep flows`.
+//! Logs what the eBPF programs decided about each packet, for debugging (`cargo xtask demo --trace`). This
+//! code is built only with the feature `trace`, never for an agent. The tracing programs are loaded in place
+//! of the programs for `skep flows`.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
@@ -7,9 +8,9 @@ use aya_log_ebpf::info;
 use skep_ebpf_common::{Address, VERDICT_DROP, VERDICT_REDIRECT};
 
 use crate::family::Family;
+use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::watch::{action, forget};
-use crate::work::Work;
 
 #[classifier]
 pub fn trace(context: TcContext) -> i32 {
@@ -24,23 +25,23 @@ pub fn trace_v6(context: TcContext) -> i32 {
 #[inline(always)]
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
-    if let Some(work) = A::work() {
-        arrived(context, &skb, work);
-        decided(context, &skb, work);
-        forget(work);
+    if let Some(scratch) = A::scratch() {
+        arrived(context, &skb, scratch);
+        decided(context, &skb, scratch);
+        forget(scratch);
     }
     action(&skb)
 }
 
 #[inline(always)]
-fn arrived<A: Family>(context: &TcContext, skb: &Skb, work: &Work<A>) {
-    let headers = &work.headers;
+fn arrived<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
+    let headers = &scratch.headers;
     if headers.l4 == 0 {
         info!(
             context,
             "interface {}: headers not read, network {}",
             skb.ifindex(),
-            work.network
+            scratch.network
         );
         return;
     }
@@ -55,37 +56,32 @@ fn arrived<A: Family>(context: &TcContext, skb: &Skb, work: &Work<A>) {
         headers.protocol,
         headers.tcp_flags,
         headers.length,
-        work.network
+        scratch.network
     );
 }
 
 #[inline(always)]
-fn decided<A: Family>(context: &TcContext, skb: &Skb, work: &Work<A>) {
-    if !work.to.destination_be.is_none() {
+fn decided<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
+    if !scratch.to.destination_be.is_none() {
         info!(
             context,
             "  becomes {:i} {} to {:i} {}",
-            work.to.source_be.address().to_bytes(),
-            u16::from_be(work.to.source_port_be),
-            work.to.destination_be.address().to_bytes(),
-            u16::from_be(work.to.destination_port_be)
+            scratch.to.source_be.address().to_bytes(),
+            u16::from_be(scratch.to.source_port_be),
+            scratch.to.destination_be.address().to_bytes(),
+            u16::from_be(scratch.to.destination_port_be)
         );
     }
-    match skb.note(0) {
-        VERDICT_DROP => info!(
-            context,
-            "  dropped, reason {}, answered {}",
-            skb.note(1),
-            skb.note(3)
-        ),
+    match skb.cb(0) {
+        VERDICT_DROP => info!(context, "  dropped, reason {}, answered {}", skb.cb(1), skb.cb(3)),
         // The numbers are in `common/src/verdict.rs`.
         VERDICT_REDIRECT => info!(
             context,
             "  redirected, way {}, interface {}, VNI {}, node {:i}",
-            skb.note(1),
-            skb.note(2),
-            skb.note(3),
-            skb.note(4)
+            skb.cb(1),
+            skb.cb(2),
+            skb.cb(3),
+            skb.cb(4)
         ),
         _ => info!(context, "  left to the node's stack"),
     }

@@ -1,22 +1,27 @@
-//! The last step for a packet to another node: sends the packet either directly (`shortcut.rs`) or through a VXLAN device.
+//! The last step for a packet to another node: sends the packet either directly (`fast_path.rs`) or through a
+//! VXLAN device.
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;
-use skep_ebpf_common::{DropReason, is_of_tunnel};
+use skep_ebpf_common::{DropReason, is_tunnel_address};
 
+use crate::fast_path;
 use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
 use crate::send::{IPV6_NODE, out_by_tunnel};
-use crate::shortcut;
 use crate::skb::Skb;
-use crate::verdict::{AWAY, Code, UNDECIDED, drop};
+use crate::verdict::{Code, TO_TUNNEL, UNDECIDED, drop};
 
 /// Size of `bpf_tunnel_key` before its local address was added: accepted by every kernel.
 const TUNNEL_KEY_SIZE: u32 = 28;
 
-/// Sends off a packet whose outcome is [`AWAY`].
+/// Transmits the packet if `code` is [`TO_TUNNEL`].
 #[inline(always)]
-pub fn settle(skb: &mut Skb, code: Code) -> Code {
-    if code == AWAY { send_away(skb.raw()) } else { code }
+pub fn complete(skb: &mut Skb, code: Code) -> Code {
+    if code == TO_TUNNEL {
+        send_away(skb.raw())
+    } else {
+        code
+    }
 }
 
 /// Packets of encrypted networks always take their VXLAN device. A global function: see `global.rs`.
@@ -24,12 +29,13 @@ pub fn settle(skb: &mut Skb, code: Code) -> Code {
 #[inline(never)]
 extern "C" fn send_away(context: *mut __sk_buff) -> Code {
     let skb = &mut Skb::new(context);
-    let (vni, remote) = (skb.note(3), skb.note(4));
-    if !is_of_tunnel(remote) {
+    let vni = skb.cb(3);
+    let remote = skb.cb(4);
+    if !is_tunnel_address(remote) {
         if remote >= IPV6_NODE {
             return over_ipv6(skb, vni, remote - IPV6_NODE);
         }
-        let code = shortcut::leave(skb, vni, remote);
+        let code = fast_path::encapsulate(skb, vni, remote);
         if code != UNDECIDED {
             return code;
         }
@@ -55,7 +61,7 @@ fn by_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     if result != 0 {
         return drop(DropReason::RewriteFailed);
     }
-    let ifindex = if is_of_tunnel(remote) {
+    let ifindex = if is_tunnel_address(remote) {
         tunnel_ifindex()
     } else {
         vxlan_ifindex()
@@ -63,8 +69,8 @@ fn by_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     out_by_tunnel(skb, ifindex)
 }
 
-/// Sets the source address, because a host often has several IPv6 addresses and its peers know only one. The UDP checksum stays on, as
-/// RFC 8200 requires.
+/// Sets the source address, because a host often has several IPv6 addresses and its peers know only one. The
+/// UDP checksum stays on, as RFC 8200 requires.
 #[inline(always)]
 fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Code {
     // SAFETY: plain numbers that user space replaces as a whole.

@@ -1,5 +1,5 @@
-//! Tells the kernel whether to pass, redirect or drop a packet, and counts the packet. Drops are counted by reason. See
-//! `ebpf/common/src/drop_reason.rs` for the reasons and their texts.
+//! Tells the kernel whether to pass, redirect or drop a packet, and counts the packet. Drops are counted by
+//! reason. See `ebpf/common/src/drop_reason.rs` for the reasons and their texts.
 
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
@@ -10,20 +10,21 @@ use crate::skb::Skb;
 /// An outcome as a plain number, so that it can cross a call between subprograms.
 pub type Code = u32;
 
-/// To the node's stack (and to other programs on the interface).
+/// Pass the packet to the interface's other programs and to the node's stack.
 pub const PASS: Code = 0;
 /// A redirect helper was called last.
 pub const REDIRECTED: Code = 1;
-/// No outcome yet: the program goes on.
+/// No verdict yet: processing continues.
 pub const UNDECIDED: Code = 2;
-/// To another node, which the packet's notes name. Done at the end, where there is stack for it.
-pub const AWAY: Code = 3;
+/// Send the packet to the node in `skb->cb`. This is deferred to the end of the program, where enough stack
+/// is free.
+pub const TO_TUNNEL: Code = 3;
 const DROP: Code = 0x100;
-const ANSWERED: Code = 0x200;
+const REPLIED: Code = 0x200;
 const REFUSE: Code = 0x400;
 
-/// Note 3 of a dropped packet: what is left of it carries the answer.
-pub const ANSWER_LEFT: u32 = 1;
+/// `cb[3]` of a dropped packet: its buffer was reused for a reply.
+pub const REPLY_SENT: u32 = 1;
 
 /// Bits of a code that hold the reason.
 const REASON: Code = 0x3f;
@@ -33,28 +34,29 @@ pub const fn drop(reason: DropReason) -> Code {
     DROP | reason as u32
 }
 
-/// The packet of a refusal is gone, and what is left of it carries the answer.
+/// The verdict for a refused packet whose buffer now carries the reply.
 #[inline(always)]
-pub const fn answered(refusal: Code) -> Code {
-    DROP | ANSWERED | (refusal & REASON)
+pub const fn replied(refusal: Code) -> Code {
+    DROP | REPLIED | (refusal & REASON)
 }
 
-/// The packet of a refusal is gone without an answer.
+/// The verdict for a refused packet that gets no reply.
 #[inline(always)]
-pub const fn unanswered(refusal: Code) -> Code {
+pub const fn unreplied(refusal: Code) -> Code {
     DROP | (refusal & REASON)
 }
 
-/// Dropped, and the sender is told that nobody is there. Done at the end as well.
+/// Drops the packet with a reset or "port unreachable". The reply is sent at the end of the program.
 #[inline(always)]
 pub const fn refuse(reason: DropReason) -> Code {
     REFUSE | reason as u32
 }
 
-/// Dropped, and the sender is told `work.mtu` by `work.teller_be`. Done at the end as well.
+/// Drops the packet with an ICMP error from `scratch.icmp_source_be` that reports `scratch.mtu`. The error is
+/// sent at the end of the program.
 pub const TOO_BIG: Code = 0x800 | DropReason::TooBig as u32;
 
-/// The reason of [`refuse`], if it is one.
+/// Whether `code` came from [`refuse`].
 #[inline(always)]
 pub const fn is_refusal(code: Code) -> bool {
     code & REFUSE != 0
@@ -65,26 +67,26 @@ pub fn finish(skb: &mut Skb, code: Code) -> i32 {
     count(0);
     if code & DROP != 0 {
         let reason = code & REASON;
-        skb.set_note(0, VERDICT_DROP);
-        skb.set_note(1, reason);
+        skb.set_cb(0, VERDICT_DROP);
+        skb.set_cb(1, reason);
         count(3);
         if let Some(slot) = DROPS.get_ptr_mut(reason) {
             // SAFETY: this CPU's own slot.
             unsafe { *slot += 1 };
         }
-        if code & ANSWERED != 0 {
-            skb.set_note(3, ANSWER_LEFT);
+        if code & REPLIED != 0 {
+            skb.set_cb(3, REPLY_SENT);
             return TC_ACT_REDIRECT;
         }
-        skb.set_note(3, 0);
+        skb.set_cb(3, 0);
         return TC_ACT_SHOT;
     }
     if code == REDIRECTED {
-        skb.set_note(0, VERDICT_REDIRECT);
+        skb.set_cb(0, VERDICT_REDIRECT);
         count(2);
         return TC_ACT_REDIRECT;
     }
-    skb.set_note(0, VERDICT_PASS);
+    skb.set_cb(0, VERDICT_PASS);
     count(1);
     TC_ACT_UNSPEC
 }

@@ -1,8 +1,9 @@
-//! Pins the loaded eBPF programs, so that a restarted agent with the same build and constants need not load them again.
+//! Pins the loaded eBPF programs, so that a restarted agent with the same build and constants need not load
+//! them again.
 //!
-//! One hash covers both the build and the constants. The hash is stored as the name of an empty directory beside the pins. The
-//! programs for IPv6 and `skep flows` are loaded later. They must share all maps with the pinned programs, including the maps that
-//! have no pin.
+//! One hash covers both the build and the constants. The hash is stored as the name of an empty directory
+//! beside the pins. The programs for IPv6 and `skep flows` are loaded later. They must share all maps with
+//! the pinned programs, including the maps that have no pin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,12 +16,13 @@ use skep_plumbing::{FileError, chain};
 
 use crate::io::bpffs;
 
-/// How the names of pins begin: of programs, of the directory with the hash, and of maps while they are lent.
+/// Name prefixes for program pins, for the directory with the hash, and for temporary map pins.
 const PROGRAM: &str = "program_";
 const STAMP: &str = "build_";
-const LENT: &str = "lent_";
+const TEMPORARY: &str = "lent_";
 
-/// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only when no handle is left.
+/// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only
+/// when no handle is left.
 const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
@@ -43,7 +45,7 @@ const NAME_LENGTH: usize = 15;
 
 /// Why pinned programs cannot be used again.
 #[derive(Debug, thiserror::Error)]
-enum Unfit {
+enum ReuseError {
     #[error(transparent)]
     Bpffs(#[from] FileError),
     #[error("read a pinned program: {}", chain(_0))]
@@ -53,24 +55,26 @@ enum Unfit {
     #[error("pin a map of a pinned program: {}", chain(_0))]
     Pin(#[from] PinError),
     #[error("a pinned program uses a map {0} that other programs would not share")]
-    Stray(String),
+    UnsharedMap(String),
 }
 
-/// Where the program of this name is pinned, if it is kept.
+/// The pin path of a cached program.
 pub fn path(pins: &Path, program: &str) -> PathBuf {
     pins.join(format!("{PROGRAM}{program}"))
 }
 
-/// Removes the pinned programs unless they are of this object and these settings. Attached programs go on working.
+/// Removes the pinned programs unless they match this object and these settings. Attached programs keep
+/// running.
 ///
-/// Returns the names and pins of the maps that the kept programs lend to a new object. Call [`end_loan`] once that is loaded.
+/// Returns the names and temporary pins of the maps that the new object must share with the cached programs.
+/// Call [`unpin_shared_maps`] after loading the object.
 pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static str, PathBuf)>, FileError> {
     let stamp = pins.join(stamp(object, settings));
-    // An agent may have died during a loan.
-    end_loan(pins)?;
+    // A crashed agent may have left temporary pins.
+    unpin_shared_maps(pins)?;
     if stamp.exists() {
-        match lend(pins) {
-            Ok(lent) => return Ok(lent),
+        match pin_shared_maps(pins) {
+            Ok(shared_maps) => return Ok(shared_maps),
             Err(error) => tracing::warn!(error = %chain(&error), "the eBPF programs are loaded again"),
         }
     }
@@ -81,9 +85,9 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
     Ok(Vec::new())
 }
 
-/// Removes the pins of the maps that [`begin`] lent.
-pub fn end_loan(pins: &Path) -> Result<(), FileError> {
-    named(pins, LENT)?.try_for_each(|pin| bpffs::remove(&pin))
+/// Removes the temporary pins that [`begin`] created.
+pub fn unpin_shared_maps(pins: &Path) -> Result<(), FileError> {
+    named(pins, TEMPORARY)?.try_for_each(|pin| bpffs::remove(&pin))
 }
 
 fn stamp(object: &[u8], settings: &str) -> String {
@@ -102,13 +106,13 @@ fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathB
         .map(|name| pins.join(name)))
 }
 
-/// aya takes over a map only from a pin, so each unpinned map of the kept programs gets a pin for a moment.
-fn lend(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, Unfit> {
+/// Temporarily pins the unpinned maps of the cached programs, because aya can reuse a map only through a pin.
+fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseError> {
     let mut ids = BTreeSet::new();
     for pin in named(pins, PROGRAM)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    let mut lent = BTreeMap::new();
+    let mut shared_maps = BTreeMap::new();
     for id in ids {
         let info = MapInfo::from_id(id)?;
         let name = info.name_as_str().unwrap_or_default();
@@ -120,13 +124,13 @@ fn lend(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, Unfit> {
         }
         let mut unpinned = UNPINNED.into_iter();
         match unpinned.find(|long| long.get(..NAME_LENGTH).unwrap_or(long) == name) {
-            Some(long) if !lent.contains_key(long) => {
-                let pin = pins.join(format!("{LENT}{long}"));
+            Some(long) if !shared_maps.contains_key(long) => {
+                let pin = pins.join(format!("{TEMPORARY}{long}"));
                 MapData::from_id(id)?.pin(&pin)?;
-                lent.insert(long, pin);
+                shared_maps.insert(long, pin);
             }
-            _ => return Err(Unfit::Stray(name.to_string())),
+            _ => return Err(ReuseError::UnsharedMap(name.to_string())),
         }
     }
-    Ok(lent.into_iter().collect())
+    Ok(shared_maps.into_iter().collect())
 }

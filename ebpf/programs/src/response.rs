@@ -1,9 +1,9 @@
-//! Builds the bytes of answers: TCP resets, ARP replies, and the checksum of ICMP errors. `bin/datapath/reply.rs` decides which
-//! refused packets are answered, and sends the answer back. `family/ipv4.rs` and `family/ipv6.rs` choose the type and code of ICMP
-//! errors.
+//! Builds the bytes of responses: TCP resets, ARP replies, and the checksum of ICMP errors.
+//! `bin/datapath/reply.rs` decides which refused packets are answered, and sends the answer back.
+//! `family/ipv4.rs` and `family/ipv6.rs` choose the type and code of ICMP errors.
 
 use crate::checksum::{finish, pseudo, sum};
-use crate::family::{Complaint, Ip};
+use crate::family::{IcmpError, Ip};
 use crate::headers::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, Tuple};
 use crate::parse::Arp;
 
@@ -21,16 +21,17 @@ pub fn arp_reply(request: &Arp, mac: [u8; 6]) -> [u8; 42] {
     f
 }
 
-/// A TCP segment without data that refuses another.
+/// A TCP reset segment.
 #[derive(Debug, Clone, Copy)]
 pub struct Reset {
-    /// Checksum field: the pseudo header's sum, as for a checksum that hardware completes.
+    /// The header. Its checksum field holds the pseudo header's sum, as for checksum offload.
     pub tcp: [u8; 20],
-    /// What has to be added to the complement of that field where nobody completes it.
+    /// The value to add to the complement of that field if the checksum is not offloaded.
     pub remainder: u32,
 }
 
-/// Bytes 4 to 16 of the refused TCP header: sequence, acknowledgement, offset, flags, window.
+/// Builds the reset for a segment. `middle` is bytes 4 to 16 of its header: sequence, acknowledgement,
+/// offset, flags and window.
 #[inline(always)]
 pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Reset {
     let flags = middle[9];
@@ -55,23 +56,24 @@ pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Rese
         20,
     )));
     [tcp[16], tcp[17]] = (half as u16).to_be_bytes();
-    // The kernel makes the field !(!field + remainder), and that shall be !(half + header). In ones' complement !x is -x.
+    // The kernel makes the field !(!field + remainder), and that shall be !(half + header). In ones'
+    // complement !x is -x.
     Reset {
         tcp,
         remainder: half + half + header,
     }
 }
 
-/// ICMP header of an error; `embedded_sum` and `embedded_length` are of the refused packet's beginning, which follows it.
+/// Builds the header of an ICMP error. `embedded_sum` and `embedded_length` describe the quoted packet.
 #[inline(always)]
 pub fn icmp_error<A: Ip>(
-    complaint: Complaint,
+    error: IcmpError,
     source: A,
     destination: A,
     embedded_sum: u32,
     embedded_length: u16,
 ) -> [u8; 8] {
-    let mut icmp = A::complain(complaint);
+    let mut icmp = A::error_header(error);
     let start = if A::ICMP_COVERS_ADDRESSES {
         embedded_sum + pseudo(source, destination, A::ICMP, 8 + embedded_length)
     } else {
@@ -95,7 +97,8 @@ mod tests {
         #[test]
         fn a_reset_is_valid_with_and_without_offload(source: [u32; 4], destination: [u32; 4], ports: (u16, u16), mut middle: [u8; 12], payload in 0_u16..1400) {
             middle[9] &= !TCP_RST;
-            let (source, destination) = (Address { words_be: source }, Address { words_be: destination });
+            let source = Address { words_be: source };
+            let destination = Address { words_be: destination };
             let refused = Tuple { source_be: source, destination_be: destination, source_port_be: ports.0, destination_port_be: ports.1 };
             let reset = reset(&refused, &middle, payload);
             let pseudo = pseudo(destination, source, TCP, 20);
@@ -115,11 +118,12 @@ mod tests {
         #[test]
         fn an_icmp_error_is_valid(source: [u32; 4], destination: [u32; 4], mtu: u32, embedded: [u8; 48]) {
             let quoted = sum(&embedded, 0);
-            let error = icmp_error(Complaint::TooBig(mtu), source[0], destination[0], quoted, 48);
+            let error = icmp_error(IcmpError::TooBig(mtu), source[0], destination[0], quoted, 48);
             prop_assert_eq!(fold(sum(&error, quoted)), 0xffff);
             prop_assert_eq!(&error[6..], &mtu.to_be_bytes()[2..]);
-            let (source, destination) = (Address { words_be: source }, Address { words_be: destination });
-            let error = icmp_error(Complaint::TooBig(mtu), source, destination, quoted, 48);
+            let source = Address { words_be: source };
+            let destination = Address { words_be: destination };
+            let error = icmp_error(IcmpError::TooBig(mtu), source, destination, quoted, 48);
             prop_assert_eq!(fold(sum(&error, quoted + pseudo(source, destination, 58, 56))), 0xffff);
             prop_assert_eq!(&error[4..], &mtu.to_be_bytes());
         }
@@ -131,7 +135,8 @@ mod tests {
             prop_assert_eq!(fold(sum(&packet.0[14..34], 0)), 0xffff);
             let headers = parse::ip::<u32, _>(&packet).unwrap();
             prop_assert_eq!((headers.source_be, headers.destination_be, headers.length), (source[0], destination[0], 28));
-            let (source, destination) = (Address { words_be: source }, Address { words_be: destination });
+            let source = Address { words_be: source };
+            let destination = Address { words_be: destination };
             Address::write_header(&mut packet, 47, 8, &source, &destination).unwrap();
             let headers = parse::ip::<Address, _>(&packet).unwrap();
             prop_assert_eq!((headers.source_be, headers.destination_be, headers.length), (source, destination, 48));

@@ -1,4 +1,5 @@
-//! Types that describe where a program is attached to an interface, with pin names and errors. `attach.rs` and `clsact.rs` use them.
+//! Types that describe where a program is attached to an interface, with pin names and errors. `attach.rs`
+//! and `clsact.rs` use them.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use skep_plumbing::{FileError, chain};
 use crate::io::device::DeviceError;
 use crate::io::object::{ObjectError, Program};
 
-/// How programs get onto interfaces.
+/// The kernel mechanism that attaches programs to interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hook {
     /// Kernel 6.6 and later.
@@ -20,32 +21,32 @@ pub enum Hook {
 
 /// A program on the ingress of an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct AttachPoint {
     pub program: Program,
     pub ifindex: u32,
 }
 
-impl Place {
-    pub const fn by(self, hook: Hook) -> Placed {
-        Placed { place: self, hook }
+impl AttachPoint {
+    pub const fn with_hook(self, hook: Hook) -> Attachment {
+        Attachment { point: self, hook }
     }
 }
 
-/// A place that has one of our programs, and by what.
+/// An attach point with the hook that it uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Placed {
-    pub place: Place,
+pub struct Attachment {
+    pub point: AttachPoint,
     pub hook: Hook,
 }
 
-impl Placed {
-    /// Name of the pin, or of the note about a filter.
+impl Attachment {
+    /// The name of the link's pin, or of the directory that records a filter.
     fn file_name(self) -> String {
         let kind = match self.hook {
             Hook::Tcx => "link",
             Hook::Clsact => "filter",
         };
-        format!("{kind}_{}_{}", self.place.program.name(), self.place.ifindex)
+        format!("{kind}_{}_{}", self.point.program.name(), self.point.ifindex)
     }
 
     pub fn path(self, pins: &Path) -> PathBuf {
@@ -60,11 +61,11 @@ impl Placed {
         };
         let (program, ifindex) = name.rsplit_once('_')?;
         let program = *Program::ALL.iter().find(|p| p.name() == program)?;
-        let place = Place {
+        let point = AttachPoint {
             program,
             ifindex: ifindex.parse().ok()?,
         };
-        Some(Self { place, hook })
+        Some(Self { point, hook })
     }
 }
 
@@ -108,16 +109,16 @@ mod tests {
     fn pins_name_their_place() {
         for program in Program::ALL {
             for hook in [Hook::Tcx, Hook::Clsact] {
-                let place = Place {
+                let point = AttachPoint {
                     program: *program,
                     ifindex: 42,
                 };
-                let placed = Placed { place, hook };
-                let name = placed.file_name();
-                assert_eq!(Placed::parse(&name), Some(placed));
+                let attachment = Attachment { point, hook };
+                let name = attachment.file_name();
+                assert_eq!(Attachment::parse(&name), Some(attachment));
             }
         }
-        assert_eq!(Placed::parse("FLOWS"), None);
-        assert_eq!(Placed::parse("link_from_nowhere_3"), None);
+        assert_eq!(Attachment::parse("FLOWS"), None);
+        assert_eq!(Attachment::parse("link_from_nowhere_3"), None);
     }
 }

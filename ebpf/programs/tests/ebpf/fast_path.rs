@@ -1,5 +1,5 @@
-//! Tests the shortcut that unpacks VXLAN without the VXLAN device, for small packets and for UDP. The shortcut must keep packets in
-//! order, and must drop forged packets.
+//! Tests the fast path that unpacks VXLAN without the VXLAN device, for small packets and for UDP. The fast
+//! path must keep packets in order, and must drop forged packets.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;
@@ -75,8 +75,9 @@ fn small_packets_take_the_short_way_and_never_overtake() {
         source_port: 40_001,
         ..small.clone()
     };
-    // A big packet takes the long way. For 20 ms, the small packets of its stream follow it, and those of other streams do not.
-    // A busy machine may pause the test for longer than that, so the test has several attempts.
+    // A big packet takes the long way. For 20 ms, the small packets of its stream follow it, and those of
+    // other streams do not. A busy machine may pause the test for longer than that, so the test has several
+    // attempts.
     let has_followed = (0..100).any(|_| {
         assert_eq!(arrive(&mut lab, peer, &big).0, Verdict::Pass);
         assert_eq!(arrive(&mut lab, peer, &other).0, delivered);

@@ -1,49 +1,52 @@
-//! Sends the knocks of other nodes back, so that they know that this data plane works while its agent does not answer.
-//! `probe/src/io/knock.rs` sends the knocks.
+//! Reflects the echo packets of other nodes. They show that this data plane works even while its agent is
+//! down. `probe/src/io/echo.rs` sends them.
 
-use skep_ebpf_common::{DropReason, KNOCK};
+use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
 use skep_ebpf_programs::headers::{FORM_WHOLE, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::family::Family;
 use crate::maps::{PEERS, probe_port_be};
 use crate::reply::swap_macs;
+use crate::scratch::Scratch;
 use crate::send::out_of;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop};
-use crate::work::Work;
 
 const UDP_HEADER: usize = 8;
 
-/// Whether the packet has the size and the port of a knock. An answer comes from the probe port, and is never answered again.
+/// Whether the packet has the size and port of an echo packet. Packets from the probe port are excluded, so
+/// that echoes cannot loop.
 #[inline(always)]
-pub fn is_likely<A: Family>(work: &Work<A>) -> bool {
-    let headers = &work.headers;
+pub fn is_likely<A: Family>(scratch: &Scratch<A>) -> bool {
+    let headers = &scratch.headers;
     headers.protocol == UDP
         && headers.form == FORM_WHOLE
         && headers.tuple.destination_port_be == probe_port_be()
         && headers.tuple.source_port_be != probe_port_be()
-        && usize::from(headers.length) == A::HEADER + UDP_HEADER + KNOCK.len()
+        && usize::from(headers.length) == A::HEADER + UDP_HEADER + ECHO_PAYLOAD.len()
 }
 
-/// Sends the packet back if it is a knock of another node. Swapping addresses and ports changes no checksum.
+/// Sends the packet back if it is an echo packet from another node. Swapping addresses and ports changes no
+/// checksum.
 #[inline(never)]
-pub fn answer<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let (headers, udp) = (&work.headers, L3 + A::HEADER);
+pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let headers = &scratch.headers;
+    let udp = L3 + A::HEADER;
     // SAFETY: only the presence of the entry matters.
     let is_from_node = unsafe { PEERS.get(headers.source_be.address()) }.is_some();
-    let is_knock = skb
+    let is_echo = skb
         .load::<4>(udp + UDP_HEADER)
-        .is_ok_and(|payload| payload == KNOCK);
-    if !is_from_node || !is_knock {
+        .is_ok_and(|payload| payload == ECHO_PAYLOAD);
+    if !is_from_node || !is_echo {
         return PASS;
     }
     let [s0, s1] = headers.tuple.source_port_be.to_ne_bytes();
     let [d0, d1] = headers.tuple.destination_port_be.to_ne_bytes();
-    let turned = A::turn(skb, &headers.source_be, &headers.destination_be)
+    let swapped = A::swap_addresses(skb, &headers.source_be, &headers.destination_be)
         .and_then(|()| skb.store(udp, &[d0, d1, s0, s1]))
         .and_then(|()| swap_macs(skb));
-    if turned.is_err() {
+    if swapped.is_err() {
         return drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();

@@ -17,8 +17,8 @@ fn v4(number: u32) -> IpAddr {
 }
 
 /// One TCP flow from outside for each number, which is also its port.
-fn flows(numbers: Range<u32>, client: impl Fn(u32) -> IpAddr, silent_s: impl Fn(u32) -> u32) -> Vec<Held> {
-    let flow = |number| Held {
+fn flows(numbers: Range<u32>, client: impl Fn(u32) -> IpAddr, idle_s: impl Fn(u32) -> u32) -> Vec<Candidate> {
+    let flow = |number| Candidate {
         key: FlowKey {
             protocol: TCP,
             kind: FLOW_MESH,
@@ -26,12 +26,12 @@ fn flows(numbers: Range<u32>, client: impl Fn(u32) -> IpAddr, silent_s: impl Fn(
             client_port_be: number as u16,
             ..FlowKey::default()
         },
-        silent_s: silent_s(number),
+        idle_s: idle_s(number),
     };
     numbers.map(flow).collect()
 }
 
-fn as_kind(mut flows: Vec<Held>, kind: u8, protocol: u8) -> Vec<Held> {
+fn as_kind(mut flows: Vec<Candidate>, kind: u8, protocol: u8) -> Vec<Candidate> {
     for flow in &mut flows {
         (flow.key.kind, flow.key.protocol) = (kind, protocol);
     }
@@ -44,9 +44,12 @@ fn waiting(count: u32, kind: u8) -> Vec<FlowKey> {
 }
 
 /// The numbers of the flows that give way.
-fn going(held: &[Vec<Held>], waiting: &[FlowKey]) -> Vec<u32> {
-    let going = giving_way(held.concat(), waiting, LIMIT);
-    let mut numbers: Vec<u32> = going.iter().map(|flow| flow.key.client_port_be.into()).collect();
+fn evicted(candidates: &[Vec<Candidate>], waiting: &[FlowKey]) -> Vec<u32> {
+    let evicted = select_victims(candidates.concat(), waiting, LIMIT);
+    let mut numbers: Vec<u32> = evicted
+        .iter()
+        .map(|flow| flow.key.client_port_be.into())
+        .collect();
     numbers.sort_unstable();
     numbers
 }
@@ -63,7 +66,7 @@ fn only_a_full_table_makes_room() {
 
 #[test]
 fn among_equals_the_longest_silent_go() {
-    let numbers = going(&[flows(0..1024, v4, |number| number)], &waiting(6, FLOW_MESH));
+    let numbers = evicted(&[flows(0..1024, v4, |number| number)], &waiting(6, FLOW_MESH));
     assert_eq!(numbers, (1024 - 70..1024).collect::<Vec<_>>());
 }
 
@@ -74,7 +77,7 @@ fn who_fills_the_table_pushes_out_only_his_own() {
     let site = |number| Ipv6Addr::new(0x2001, 0xdb8, 1, number as u16, 0, 0, 0, 1).into();
     for (attacker, victims_silence_s) in [(one, 80_000), (twenty, 800), (site, 80_000)] {
         let victims = flows(0..100, |number| v4(number / 10), |_| victims_silence_s);
-        let numbers = going(&[victims, flows(100..1024, attacker, |_| 0)], &[]);
+        let numbers = evicted(&[victims, flows(100..1024, attacker, |_| 0)], &[]);
         assert!(all_in(&numbers, 100..1024), "{numbers:?}");
     }
 }
@@ -82,14 +85,14 @@ fn who_fills_the_table_pushes_out_only_his_own() {
 #[test]
 fn a_proxy_keeps_its_flows_while_vanished_clients_have_some() {
     let proxy = flows(0..500, |_| v4(9999), |_| 60);
-    let numbers = going(&[proxy, flows(500..1024, v4, |_| 4000)], &[]);
+    let numbers = evicted(&[proxy, flows(500..1024, v4, |_| 4000)], &[]);
     assert!(all_in(&numbers, 500..1024), "{numbers:?}");
 }
 
 #[test]
 fn forged_datagrams_push_out_no_connection() {
     let datagrams = as_kind(flows(600..1024, v4, |_| 0), FLOW_MESH, UDP);
-    let numbers = going(&[flows(0..600, v4, |_| 80_000), datagrams], &[]);
+    let numbers = evicted(&[flows(0..600, v4, |_| 80_000), datagrams], &[]);
     assert!(all_in(&numbers, 600..1024), "{numbers:?}");
 }
 
@@ -97,8 +100,8 @@ fn forged_datagrams_push_out_no_connection() {
 fn flows_from_outside_never_push_out_those_between_containers() {
     for inside in [100, 500, 900, 1024] {
         let containers = as_kind(flows(0..inside, |_| v4(1), |_| 80_000), FLOW_VIP, TCP);
-        let held = [containers, flows(inside..1024, v4, |_| 0)];
-        let numbers = going(&held, &waiting(2000, FLOW_MESH));
+        let candidates = [containers, flows(inside..1024, v4, |_| 0)];
+        let numbers = evicted(&candidates, &waiting(2000, FLOW_MESH));
         assert_eq!(numbers, (inside..1024).collect::<Vec<_>>());
     }
 }
@@ -107,8 +110,8 @@ fn flows_from_outside_never_push_out_those_between_containers() {
 fn containers_get_room_from_outside_or_from_each_other() {
     for (inside, giving) in [(100, 100..1024), (900, 0..900)] {
         let containers = as_kind(flows(0..inside, |_| v4(1), |_| 5), FLOW_VIP, TCP);
-        let held = [containers, flows(inside..1024, v4, |_| 500)];
-        let numbers = going(&held, &waiting(ROOM as u32, FLOW_VIP));
+        let candidates = [containers, flows(inside..1024, v4, |_| 500)];
+        let numbers = evicted(&candidates, &waiting(ROOM as u32, FLOW_VIP));
         assert!(all_in(&numbers, giving), "{numbers:?}");
     }
 }

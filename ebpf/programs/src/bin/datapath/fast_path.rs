@@ -1,9 +1,9 @@
-//! A shortcut that adds and removes VXLAN headers directly in eBPF. The shortcut bypasses the VXLAN device and the node's network
-//! stack, because these two cause most of the cost of a small packet.
+//! The fast path adds and removes VXLAN headers directly in eBPF. It bypasses the VXLAN device and the node's
+//! network stack, which cause most of the cost of a small packet.
 //!
-//! Incoming packets above a size limit still go through the device. There the kernel merges the segments of a stream (GRO), which
-//! saves more than the shortcut does. After a large packet, the small packets of that stream also use the device for a while. This
-//! keeps the packets in order.
+//! Incoming packets above a size limit still go through the device. There the kernel merges the segments of a
+//! stream (GRO), which saves more than the fast path does. After a large packet, the small packets of that
+//! stream also use the device for a while. This keeps the packets in order.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
@@ -22,23 +22,23 @@ use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 #[map]
-static PACKING: PerCpuArray<Packing> = PerCpuArray::with_max_entries(1, 0);
+static PACKING: PerCpuArray<EncapBuffer> = PerCpuArray::with_max_entries(1, 0);
 /// Pinned, because the two programs that share it are replaced one after the other.
 #[map]
-static UNPACKED: PerCpuArray<Unpacked> = PerCpuArray::pinned(1, 0);
+static UNPACKED: PerCpuArray<OuterHeader> = PerCpuArray::pinned(1, 0);
 
 /// Outer IP, UDP and VXLAN headers, and the inner Ethernet header.
-const WRAPPING: usize = 20 + 8 + 8 + 14;
-/// The inner IP header in the frame.
-const INNER: usize = L3 + WRAPPING;
-/// Of the TOS byte (RFC 3168).
-const CONGESTED: u8 = 3;
-/// An IP packet of more bytes is bulk.
-const SMALL: u16 = 576;
-/// What was big has left the long way after this, in ms.
-const QUIET_MS: u32 = 20;
+const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
+/// The offset of the inner IP header.
+const INNER: usize = L3 + ENCAP_LEN;
+/// The ECN bits of the TOS byte. Both are set for "congestion experienced" (RFC 3168).
+const ECN_CE: u8 = 3;
+/// Longer IP packets count as bulk traffic.
+const MAX_SMALL_LEN: u16 = 576;
+/// The time for a large packet to clear the slow path, in ms.
+const DRAIN_MS: u32 = 20;
 
-/// A packet as it came.
+/// Direct access to the packet's linear data.
 struct Frame {
     begin: usize,
     end: usize,
@@ -58,10 +58,10 @@ impl Frame {
         self.begin + length <= self.end
     }
 
-    /// Within what [`Self::has`] found.
+    /// The caller must check the bounds with [`Self::has`].
     #[inline(always)]
     fn byte(&self, at: usize) -> u8 {
-        // SAFETY: the verifier sees to it that somebody asked `has`.
+        // SAFETY: the verifier rejects an access without a bounds check.
         unsafe { *((self.begin + at) as *const u8) }
     }
 
@@ -78,11 +78,11 @@ impl Frame {
     }
 }
 
-/// Is it a VXLAN packet? Those are the stack's, but for what [`takes`] takes. All traffic between containers of different nodes
-/// comes this way, so it is asked first, and of the packet itself. One that hides it (by IP options, or outside of what can be
-/// read at once) takes the longest way to the same end.
+/// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This
+/// check runs first and reads the packet directly, because all overlay traffic passes it. VXLAN packets with
+/// IP options or non-linear headers are missed, and reach the stack through `uplink.rs`.
 #[inline(always)]
-pub fn is_of_tunnel(context: &TcContext) -> bool {
+pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
     const MORE_FRAGMENTS_OR_OFFSET_BE: u16 = 0x3fff_u16.to_be();
     let frame = Frame::new(context);
@@ -94,32 +94,32 @@ pub fn is_of_tunnel(context: &TcContext) -> bool {
         && frame.word_be(L3 + 22) == data_port_be()
 }
 
-/// May this packet of the tunnel go the short way?
+/// Whether this VXLAN packet may take the fast path.
 #[inline(always)]
-pub fn takes(context: &TcContext) -> bool {
+pub fn accepts(context: &TcContext) -> bool {
     const HAS_VNI_BE: u16 = 0x0800_u16.to_be();
     let skb = Skb::new(context.skb.skb);
     let frame = Frame::new(context);
-    // With the first bytes of the transport header, where the ports are.
+    // The length includes the inner ports.
     if !frame.has(INNER + 24) || skb.is_for_another_host() {
         return false;
     }
     let is_plain = frame.word_be(L3 + 28) == HAS_VNI_BE && frame.word_be(L3 + 30) == 0;
-    // Those that may have to be refused or sent on: where a driver notes that they were packed, the note stays, and the kernel
-    // neither cuts nor packs them any more.
+    // Exclude packets that may be refused or forwarded. A driver's encapsulation flag survives decapsulation,
+    // and the kernel then refuses to resize or encapsulate the packet.
     let vni = u32::from_be_bytes([0, frame.byte(L3 + 32), frame.byte(L3 + 33), frame.byte(L3 + 34)]);
     let is_mesh = vni == mesh_vni() || vni == mesh_vni_forwarded();
     if is_mesh && frame.byte(L3 + 39) != MESH_REPLY {
         return false;
     }
-    // What a router marked as congested, the device passes on to the inner header (RFC 6040).
-    let is_marked = frame.byte(L3 + 1) & CONGESTED == CONGESTED;
+    // The VXLAN device must copy a congestion mark to the inner header (RFC 6040).
+    let is_marked = frame.byte(L3 + 1) & ECN_CE == ECN_CE;
     if !is_plain || is_marked || frame.word_be(INNER - 2) != ETHERTYPE_IPV4.to_be() {
         return false;
     }
-    let is_bundle = skb.segment_size() != 0;
+    let is_gso = skb.segment_size() != 0;
     if frame.byte(INNER + 9) != TCP {
-        return !is_bundle;
+        return !is_gso;
     }
     let mut stream = 0;
     for at in (INNER + 12..INNER + 24).step_by(2) {
@@ -131,13 +131,13 @@ pub fn takes(context: &TcContext) -> bool {
     };
     // SAFETY: helper without arguments.
     let now_ms = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32;
-    let is_big = is_bundle || u16::from_be(frame.word_be(INNER + 2)) > SMALL;
+    let is_big = is_gso || u16::from_be(frame.word_be(INNER + 2)) > MAX_SMALL_LEN;
     // SAFETY, for both: one number that any CPU may write.
     let before_ms = unsafe { *last_ms };
     if is_big && before_ms != now_ms {
         unsafe { *last_ms = now_ms };
     }
-    !is_big && now_ms.wrapping_sub(before_ms) > QUIET_MS
+    !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS
 }
 
 #[inline(always)]
@@ -145,170 +145,175 @@ fn own_underlay_be() -> u32 {
     OWN_UNDERLAY.get(0).copied().unwrap_or(0)
 }
 
-/// What `from_overlay` cannot see any more of a packet that was unpacked already.
+/// The outer header fields that `from_overlay` needs after decapsulation.
 #[repr(C)]
-pub struct Unpacked {
+pub struct OuterHeader {
     is_set: u32,
     /// Outer source address, host order.
     pub remote: u32,
     pub vni: u32,
 }
 
-/// Unpacks it and goes on in `from_overlay`, as if it had come out of the tunnel's device: returns only if it cannot.
+/// Removes the outer headers and tail-calls `from_overlay`. Returns only if that is not possible.
 #[inline(always)]
-pub fn unpack(context: &TcContext) -> Code {
+pub fn decapsulate(context: &TcContext) -> Code {
     let mut skb = Skb::new(context.skb.skb);
-    let Some(room) = UNPACKED.get_ptr_mut(0) else {
+    let Some(buffer) = UNPACKED.get_ptr_mut(0) else {
         return PASS;
     };
     let frame = Frame::new(context);
-    if !frame.has(L3 + WRAPPING) {
+    if !frame.has(L3 + ENCAP_LEN) {
         return PASS;
     }
-    let (remote, destination_be) = (frame.double_be(L3 + 12).to_be(), frame.double_be(L3 + 16));
+    let remote = frame.double_be(L3 + 12).to_be();
+    let destination_be = frame.double_be(L3 + 16);
     let vni = frame.double_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
-    // The kernel would drop a packet from the node's own address. The node is in its own table of peers, so `from_overlay` would not.
+    // The kernel would drop a packet from the node's own address. The node is in its own table of peers, so
+    // `from_overlay` would not.
     if remote.to_be() == destination_be {
         return drop(DropReason::UnknownPeer);
     }
-    if destination_be != own_underlay_be() || skb.unwrap(WRAPPING).is_err() {
+    if destination_be != own_underlay_be() || skb.unwrap(ENCAP_LEN).is_err() {
         return PASS;
     }
     if skb.store(0, &macs).is_err() {
         return drop(DropReason::RewriteFailed);
     }
-    // SAFETY, here and below: this CPU's own room, and nothing runs between this program and the next.
-    let room = unsafe { &mut *room };
-    room.remote = remote;
-    room.vni = vni;
-    room.is_set = 1;
+    // SAFETY, here and below: the buffer is per CPU, and nothing runs between this program and its tail call.
+    let buffer = unsafe { &mut *buffer };
+    buffer.remote = remote;
+    buffer.vni = vni;
+    buffer.is_set = 1;
     unsafe { PROGRAMS.tail_call(context, OVERLAY) };
-    room.is_set = 0;
+    buffer.is_set = 0;
     drop(DropReason::MissingConfig)
 }
 
-/// What [`unpack`] left for the packet that is being worked on, if it was there.
+/// Takes the outer header that [`decapsulate`] saved for the current packet, if any.
 #[inline(always)]
-pub fn unpacked() -> Option<&'static Unpacked> {
-    let room = UNPACKED.get_ptr_mut(0)?;
+pub fn take_outer_header() -> Option<&'static OuterHeader> {
+    let buffer = UNPACKED.get_ptr_mut(0)?;
     // SAFETY: as above.
-    let room = unsafe { &mut *room };
-    let is_set = room.is_set != 0;
-    room.is_set = 0;
-    is_set.then_some(room)
+    let buffer = unsafe { &mut *buffer };
+    let is_set = buffer.is_set != 0;
+    buffer.is_set = 0;
+    is_set.then_some(buffer)
 }
 
-/// Room for the way and the headers that a packet gets; what is always zero in them stays so.
+/// Scratch space for the route look-up and the outer headers. Header bytes that are always zero are never
+/// written.
 #[repr(C)]
-struct Packing {
-    way: FibLookup,
-    head: [u8; L3 + WRAPPING],
+struct EncapBuffer {
+    fib: FibLookup,
+    head: [u8; L3 + ENCAP_LEN],
 }
 
-/// Packs a packet for another node and sends it out. [`UNDECIDED`]: it is as it was, and has to go the long way.
+/// Encapsulates and transmits a packet for another node. [`UNDECIDED`] means that the packet is unchanged and
+/// must take the VXLAN device.
 #[inline(always)]
-pub fn leave(skb: &mut Skb, vni: u32, remote: u32) -> Code {
+pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     let Ok(inner) = skb.load::<16>(0) else {
         return UNDECIDED;
     };
-    let whole = wrapped(skb.length());
-    let Some(longest) = longest(skb, &inner, whole) else {
+    let total_length = outer_length(skb.length());
+    let Some(max_wire_length) = max_wire_length(skb, &inner, total_length) else {
         return UNDECIDED;
     };
     let source_be = own_underlay_be();
     if source_be == 0 {
         return UNDECIDED;
     }
-    let Ok(length) = u16::try_from(whole) else {
+    let Ok(length) = u16::try_from(total_length) else {
         return UNDECIDED;
     };
-    let Some(room) = PACKING.get_ptr_mut(0) else {
+    let Some(buffer) = PACKING.get_ptr_mut(0) else {
         return UNDECIDED;
     };
-    // SAFETY: this CPU's own room, used by one program run at a time.
-    let Packing { way, head } = unsafe { &mut *room };
-    clear(way);
-    way.family = <u32 as Family>::NUMBER;
-    way.l4_protocol = UDP;
-    way.ifindex = skb.ifindex();
-    way.__bindgen_anon_1.tot_len = longest;
-    way.__bindgen_anon_3.ipv4_src = source_be;
-    way.__bindgen_anon_4.ipv4_dst = remote.to_be();
+    // SAFETY: the buffer is per CPU, and only one program uses it at a time.
+    let EncapBuffer { fib, head } = unsafe { &mut *buffer };
+    clear(fib);
+    fib.family = <u32 as Family>::NUMBER;
+    fib.l4_protocol = UDP;
+    fib.ifindex = skb.ifindex();
+    fib.__bindgen_anon_1.tot_len = max_wire_length;
+    fib.__bindgen_anon_3.ipv4_src = source_be;
+    fib.__bindgen_anon_4.ipv4_dst = remote.to_be();
     let size = size_of::<FibLookup>() as i32;
-    // SAFETY: helper; the question has the size that it is told.
-    let answer = unsafe { bpf_fib_lookup(skb.raw().cast(), way, size, 0) };
-    // Without a neighbour, or where it would not fit, the stack does what has to be done.
-    if answer != i64::from(BPF_FIB_LKUP_RET_SUCCESS) {
+    // SAFETY: `size` is the size of `fib`.
+    let result = unsafe { bpf_fib_lookup(skb.raw().cast(), fib, size, 0) };
+    // Leave neighbour resolution and fragmentation to the stack.
+    if result != i64::from(BPF_FIB_LKUP_RET_SUCCESS) {
         return UNDECIDED;
     }
-    head[..6].copy_from_slice(&way.dmac);
-    head[6..12].copy_from_slice(&way.smac);
+    head[..6].copy_from_slice(&fib.dmac);
+    head[6..12].copy_from_slice(&fib.smac);
     [head[12], head[13]] = ETHERTYPE_IPV4.to_be_bytes();
-    write_ip(head, length, congestion(&inner), source_be, remote);
+    write_ip(head, length, ecn(&inner), source_be, remote);
     [head[34], head[35]] = source_port(skb).to_be_bytes();
     [head[36], head[37]] = data_port_be().to_ne_bytes();
-    // Its checksum stays zero, as RFC 7348 allows.
+    // The UDP checksum stays zero, as RFC 7348 allows.
     [head[38], head[39]] = (length - 20).to_be_bytes();
     head[42] = 8;
     [_, head[46], head[47], head[48]] = vni.to_be_bytes();
     head[50..64].copy_from_slice(&inner[..14]);
-    if skb.wrap(WRAPPING).is_err() {
+    if skb.wrap(ENCAP_LEN).is_err() {
         return UNDECIDED;
     }
     if skb.store(0, head).is_err() {
         return drop(DropReason::RewriteFailed);
     }
-    out_by_tunnel(skb, way.ifindex)
+    out_by_tunnel(skb, fib.ifindex)
 }
 
 /// Length of the outer IP packet around a frame.
 #[inline(always)]
-fn wrapped(frame: u32) -> u32 {
-    frame + (WRAPPING - L3) as u32
+fn outer_length(frame: u32) -> u32 {
+    frame + (ENCAP_LEN - L3) as u32
 }
 
-/// Length of the longest IP packet on the wire: a bundle is cut there. None: a bundle that only the device can pack.
+/// The length of the longest outer IP packet after segmentation. Returns `None` if only the VXLAN device can
+/// encapsulate the packet.
 #[inline(always)]
-fn longest(skb: &Skb, inner: &[u8; 16], whole: u32) -> Option<u16> {
+fn max_wire_length(skb: &Skb, inner: &[u8; 16], total_length: u32) -> Option<u16> {
     let segment = skb.segment_size();
     if segment == 0 {
-        return u16::try_from(whole).ok();
+        return u16::try_from(total_length).ok();
     }
     let is_plain = inner[12..15] == [0x08, 0x00, 0x45];
-    // From the protocol on, to the length of the TCP header.
+    // Load from the IP protocol field to the TCP data offset.
     let rest = skb.load::<24>(L3 + 9).ok()?;
     if !is_plain || rest[0] != TCP {
         return None;
     }
     let header = u32::from(rest[23] >> 4) * 4;
-    u16::try_from(wrapped(L3 as u32 + 20 + header + segment)).ok()
+    u16::try_from(outer_length(L3 as u32 + 20 + header + segment)).ok()
 }
 
-/// All zero, word by word: a call of memset would take a frame of its own where the stack ends.
+/// Zeroes the struct word by word. A call to memset would need another frame, and the stack is full.
 #[inline(always)]
-fn clear(way: &mut FibLookup) {
-    let words: *mut u32 = core::ptr::from_mut(way).cast();
+fn clear(fib: &mut FibLookup) {
+    let words: *mut u32 = core::ptr::from_mut(fib).cast();
     for at in 0..size_of::<FibLookup>() / size_of::<u32>() {
         // SAFETY: within the struct, whose fields may all be zero.
         unsafe { words.add(at).write_volatile(0) };
     }
 }
 
-/// The inner packet's word on it, which the outer header repeats (RFC 6040). IPv6 has it four bits further.
+/// The inner packet's ECN bits, which are copied to the outer header (RFC 6040).
 #[inline(always)]
-fn congestion(inner: &[u8; 16]) -> u8 {
+fn ecn(inner: &[u8; 16]) -> u8 {
     match u16::from_be_bytes([inner[12], inner[13]]) {
-        ETHERTYPE_IPV4 => inner[15] & CONGESTED,
-        ETHERTYPE_IPV6 => inner[15] >> 4 & CONGESTED,
+        ETHERTYPE_IPV4 => inner[15] & ECN_CE,
+        ETHERTYPE_IPV6 => inner[15] >> 4 & ECN_CE,
         _ => 0,
     }
 }
 
 #[inline(always)]
-fn write_ip(head: &mut [u8; L3 + WRAPPING], length: u16, congestion: u8, source_be: u32, remote: u32) {
+fn write_ip(head: &mut [u8; L3 + ENCAP_LEN], length: u16, ecn: u8, source_be: u32, remote: u32) {
     head[14] = 0x45;
-    head[15] = congestion;
+    head[15] = ecn;
     [head[16], head[17]] = length.to_be_bytes();
     // SAFETY: helper without arguments.
     let datagram = unsafe { bpf_get_prandom_u32() } as u16;
@@ -325,8 +330,8 @@ fn write_ip(head: &mut [u8; L3 + WRAPPING], length: u16, congestion: u8, source_
     [head[24], head[25]] = finish(total).to_be_bytes();
 }
 
-/// As the tunnel's device chooses it (Linux include/net/udp.h `udp_flow_src_port`), from the range that is usual, so that all
-/// of a stream takes one way through the network.
+/// Chooses the source port like the VXLAN device (`udp_flow_src_port` in Linux), from the default range. All
+/// packets of a stream thus take the same path through the network.
 #[inline(always)]
 fn source_port(skb: &Skb) -> u16 {
     const FIRST: u64 = 32_768;

@@ -1,20 +1,21 @@
-//! Detects packets that are always invalid, such as packets from or to a loopback address. Other examples are a multicast source,
-//! equal source and destination, and fragments that overwrite the TCP header. `bin/datapath/container.rs` checks for forged source
-//! addresses.
+//! Detects packets that are always invalid, such as packets from or to a loopback address. Other examples are
+//! a multicast source, equal source and destination, and fragments that overwrite the TCP header.
+//! `bin/datapath/container.rs` checks for forged source addresses.
 
 use skep_ebpf_common::DropReason;
 
 use crate::family::Ip;
 use crate::headers::{FORM_OVERLAPPING, Headers};
 
-/// Why the packet is nobody's, whoever sent it; `None`: nothing is wrong with it as far as it tells itself.
+/// Returns the drop reason if the headers alone show that the packet is invalid.
 #[inline(always)]
-pub fn suspicion<A: Ip>(headers: &Headers<A>) -> Option<DropReason> {
+pub fn invalid_reason<A: Ip>(headers: &Headers<A>) -> Option<DropReason> {
     if headers.form == FORM_OVERLAPPING {
         return Some(DropReason::OverlappingFragment);
     }
-    let (source, destination) = (headers.source_be, headers.destination_be);
-    if source.is_of_one_host() || destination.is_of_one_host() || source.is_of_many() {
+    let source = headers.source_be;
+    let destination = headers.destination_be;
+    if source.is_host_local() || destination.is_host_local() || source.is_multicast() {
         return Some(DropReason::Martian);
     }
     if source == destination {
@@ -34,20 +35,21 @@ mod tests {
             destination_be: u32::from_ne_bytes(destination),
             ..Headers::default()
         };
-        let (a, b) = ([10, 0, 1, 2], [10, 0, 1, 3]);
-        assert_eq!(suspicion(&packet(a, b)), None);
-        assert_eq!(suspicion(&packet(a, [224, 0, 0, 1])), None);
-        assert_eq!(suspicion(&packet(a, a)), Some(DropReason::Land));
+        let a = [10, 0, 1, 2];
+        let b = [10, 0, 1, 3];
+        assert_eq!(invalid_reason(&packet(a, b)), None);
+        assert_eq!(invalid_reason(&packet(a, [224, 0, 0, 1])), None);
+        assert_eq!(invalid_reason(&packet(a, a)), Some(DropReason::Land));
         for martian in [[0; 4], [127, 0, 0, 1], [224, 0, 0, 1], [255; 4]] {
             assert_eq!(
-                suspicion(&packet(martian, b)),
+                invalid_reason(&packet(martian, b)),
                 Some(DropReason::Martian),
                 "{martian:?}"
             );
         }
         for martian in [[0; 4], [127, 0, 0, 1]] {
             assert_eq!(
-                suspicion(&packet(a, martian)),
+                invalid_reason(&packet(a, martian)),
                 Some(DropReason::Martian),
                 "{martian:?}"
             );
@@ -56,6 +58,9 @@ mod tests {
             form: FORM_OVERLAPPING,
             ..packet(a, b)
         };
-        assert_eq!(suspicion(&overlapping), Some(DropReason::OverlappingFragment));
+        assert_eq!(
+            invalid_reason(&overlapping),
+            Some(DropReason::OverlappingFragment)
+        );
     }
 }

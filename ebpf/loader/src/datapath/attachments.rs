@@ -1,0 +1,198 @@
+//! Decides which interfaces get which eBPF program, and replaces the programs of an earlier agent. An upgrade
+//! loses no packet and keeps open connections, even if the map layout changes. See `io/attach.rs` for the
+//! system calls.
+//!
+//! Programs with the same layout share their maps and are replaced one by one. Programs with a different
+//! layout have their own maps. All interfaces must then switch at once, because a flow's packets and replies
+//! may arrive on different interfaces. The new programs are therefore attached in front of the old ones. At
+//! first a closed *gate* makes them pass every packet on to the old programs. The gate opens when the new
+//! tables are complete. An active flow moves to the new tables with its next packet, and idle flows are
+//! copied. Finally, the old programs and their maps are removed.
+
+use std::collections::BTreeSet;
+
+use skep_plumbing::chain;
+
+use super::previous::PreviousLayout;
+use super::{Datapath, DatapathError};
+use crate::core::uplinks::uplinks;
+use crate::io::attach;
+use crate::io::attach_point::AttachPoint;
+use crate::io::object::Program;
+use crate::io::{flows, object};
+use crate::tables::{SyncReport, Tables};
+
+impl Datapath {
+    /// Replaces all attached programs of this layout. Removes the pins of deleted interfaces, and moves
+    /// attachments from another hook to `self.hook`.
+    pub(super) fn take_over(&mut self) -> Result<(), DatapathError> {
+        for attachment in attach::attachments(&self.pins)? {
+            if !attach::replace(&mut self.object, &self.pins, attachment)? {
+                tracing::debug!(placed = ?attachment, "the interface of a pin is gone");
+                attach::detach(&self.pins, attachment)?;
+                continue;
+            }
+            if attachment.hook != self.hook {
+                self.attach(attachment.point)?;
+                attach::detach(&self.pins, attachment)?;
+            }
+            self.attached.insert(attachment.point);
+        }
+        if self.previous.is_none() {
+            for point in self.fixed_points() {
+                self.attach(point)?;
+                self.attached.insert(point);
+            }
+            self.maps.open_gate()?;
+        }
+        Ok(())
+    }
+
+    fn attach(&mut self, point: AttachPoint) -> Result<(), DatapathError> {
+        Ok(attach::attach(
+            &mut self.object,
+            &self.pins,
+            point.with_hook(self.hook),
+        )?)
+    }
+
+    fn fixed_points(&self) -> BTreeSet<AttachPoint> {
+        let config = &self.config;
+        let overlay =
+            [config.vxlan_ifindex, config.tunnel_ifindex].map(|ifindex| (Program::Overlay, ifindex));
+        let fixed = overlay.into_iter().chain([(Program::Host, config.host_ifindex)]);
+        fixed
+            .filter(|(_, ifindex)| *ifindex != 0)
+            .map(|(program, ifindex)| AttachPoint { program, ifindex })
+            .collect()
+    }
+
+    fn desired_points(&self, tables: &Tables) -> BTreeSet<AttachPoint> {
+        let mut desired = self.fixed_points();
+        desired.extend(
+            tables
+                .endpoints
+                .iter()
+                .filter_map(|e| e.local)
+                .map(|l| AttachPoint {
+                    program: Program::Container,
+                    ifindex: l.ifindex,
+                }),
+        );
+        desired.extend(uplinks(tables).into_keys().map(|ifindex| AttachPoint {
+            program: Program::Uplink,
+            ifindex,
+        }));
+        desired
+    }
+
+    /// Finds programs that are no longer attached, so that the next [`Datapath::sync`] attaches them again. A
+    /// filter is deleted with its qdisc, and an interface may be re-created with the same index. Containers'
+    /// interfaces are not checked.
+    ///
+    /// # Errors
+    /// When the kernel refuses the check.
+    pub fn verify_attachments(&mut self) -> Result<(), DatapathError> {
+        let points = self
+            .attached
+            .iter()
+            .filter(|point| point.program != Program::Container);
+        for point in points.copied().collect::<Vec<_>>() {
+            if !attach::replace(&mut self.object, &self.pins, point.with_hook(self.hook))? {
+                attach::detach(&self.pins, point.with_hook(self.hook))?;
+                self.attached.remove(&point);
+            }
+        }
+        Ok(())
+    }
+
+    /// Attaches the missing programs, and adds failures to the report.
+    fn attach_all(&mut self, points: BTreeSet<AttachPoint>, report: &mut SyncReport) {
+        for point in points {
+            if self.attached.contains(&point) {
+                continue;
+            }
+            match self.attach(point) {
+                Ok(()) => {
+                    self.attached.insert(point);
+                    report.attached.push(point.ifindex);
+                }
+                Err(error) => report.failed.push((point.ifindex, error.to_string())),
+            }
+        }
+    }
+
+    /// Attaches the desired programs and detaches the rest. The maps must be complete.
+    pub(super) fn sync_attachments(
+        &mut self,
+        tables: &Tables,
+        report: &mut SyncReport,
+    ) -> Result<(), DatapathError> {
+        let desired = self.desired_points(tables);
+        if let Some(previous) = &self.previous {
+            // While the gate is closed, attach only where an old program still handles the packets.
+            let gated = desired.intersection(&previous.points).copied().collect();
+            self.attach_all(gated, report);
+            self.maps.open_gate()?;
+        }
+        self.attach_all(desired.clone(), report);
+        let unwanted: Vec<AttachPoint> = self.attached.difference(&desired).copied().collect();
+        for point in unwanted {
+            attach::detach(&self.pins, point.with_hook(self.hook))?;
+            self.attached.remove(&point);
+            report.detached.push(point.ifindex);
+        }
+        Ok(())
+    }
+
+    /// Copies the flows of the previous layout, then removes the programs and maps of all other layouts. The
+    /// next sync retries after a failure.
+    pub(super) fn remove_other_layouts(&mut self) {
+        if self.older.is_empty() {
+            return;
+        }
+        if let Some(previous) = &self.previous
+            && let Err(error) = self.migrate_flows(previous)
+        {
+            tracing::warn!(error = %chain(&error), "flows of another layout are not copied; their tables stay");
+            return;
+        }
+        self.older.retain(|pins| {
+            let errors = attach::sweep(pins);
+            for error in &errors {
+                tracing::warn!(error = %chain(error), "pins of another version stay");
+            }
+            !errors.is_empty()
+        });
+        if self.previous.take().is_some()
+            && let Err(error) = self.reload()
+        {
+            tracing::warn!(error = %chain(&error), "programs go on with a look at tables that are empty");
+        }
+    }
+
+    fn migrate_flows(&self, previous: &PreviousLayout) -> Result<(), DatapathError> {
+        let layout = previous.layout;
+        let Some(pins) = previous.flows() else {
+            tracing::warn!(
+                layout,
+                "flows of this layout are not known to this version: they end"
+            );
+            return Ok(());
+        };
+        let tables = self.flow_tables()?;
+        let taken = flows::take(pins, &tables.established, &tables.half_open)?;
+        tracing::info!(layout, ?taken, "flows of another layout taken over");
+        Ok(())
+    }
+
+    /// Reloads the programs without the upgrade logic, and attaches them with the requested hook.
+    fn reload(&mut self) -> Result<(), DatapathError> {
+        self.object = object::load(&self.source(), &self.constants)?;
+        if self.has_ipv6 {
+            object::load_v6(&mut self.object, &self.pins)?;
+        }
+        self.hook = self.requested_hook;
+        self.take_over()
+    }
+}

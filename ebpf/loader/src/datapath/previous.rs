@@ -1,0 +1,50 @@
+//! Finds an earlier agent's eBPF programs if they are still attached and have a different map layout.
+//! `attachments.rs` replaces them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use crate::io::attach_point::{AttachError, AttachPoint, Hook};
+use crate::io::{attach, bpffs, flows};
+
+/// Another map layout whose programs are still attached.
+#[derive(Debug)]
+pub(super) struct PreviousLayout {
+    pub pins: PathBuf,
+    pub layout: u32,
+    pub points: BTreeSet<AttachPoint>,
+    hook: Hook,
+}
+
+impl PreviousLayout {
+    /// Finds the newest such layout.
+    pub fn find(older: &[PathBuf]) -> Result<Option<Self>, AttachError> {
+        let mut found: Option<Self> = None;
+        for pins in older {
+            let attachment = attach::attachments(pins)?;
+            let Some(hook) = attachment.first().map(|attachment| attachment.hook) else {
+                continue;
+            };
+            let layout = bpffs::version(pins).unwrap_or(0);
+            if found.as_ref().is_none_or(|previous| previous.layout < layout) {
+                found = Some(Self {
+                    pins: pins.clone(),
+                    layout,
+                    points: attachment.iter().map(|attachment| attachment.point).collect(),
+                    hook,
+                });
+            }
+        }
+        Ok(found)
+    }
+
+    /// The new programs must use the same hook during the upgrade, so that they run before the old ones.
+    pub fn hook(&self) -> Hook {
+        self.hook
+    }
+
+    /// The pin directory of the layout's flows, if this build can read them.
+    pub fn flows(&self) -> Option<&PathBuf> {
+        flows::is_readable(self.layout).then_some(&self.pins)
+    }
+}

@@ -1,0 +1,115 @@
+//! Finds the flow of a packet to a published port at this node's tasks. Also chooses a substitute client port
+//! for a new flow if the client's real port is taken.
+
+use core::ops::ControlFlow::{Break, Continue};
+
+use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
+use skep_ebpf_common::state::{acknowledges_close, is_closed};
+use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
+
+use crate::family::Family;
+use crate::global::global;
+use crate::loops::repeat;
+use crate::maps::node;
+use crate::scratch::{NO_PORT, Scratch};
+use crate::{flows, row};
+
+global! {
+    /// Returns 1 if the local task with this index has the flow. Selects the task in `scratch.task` and
+    /// `scratch.task_port` if it has the flow, or if it is the first task that can accept the flow.
+    pub fn at_task(scratch, index) = find_and_select
+}
+
+#[inline(always)]
+fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
+    let Some(task) = row::task(scratch, index) else {
+        return 0;
+    };
+    let is_found = find_flow(scratch, A::of(&task.address));
+    if is_found || (scratch.task_port == NO_PORT && task.flags & TASK_DRAINING == 0) {
+        scratch.task = index;
+        scratch.task_port = scratch.port;
+    }
+    u32::from(is_found)
+}
+
+/// Calls [`at_task`] for each local task. Returns 1 if a task has the flow.
+#[inline(always)]
+pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+    scratch.found = 0;
+    let shared = &mut *scratch;
+    repeat(shared.published.tasks, move |index| {
+        if row::task(shared, index).is_some_and(|task| task.node == node()) {
+            shared.found = at_task(shared, index);
+        }
+        if shared.found == 0 {
+            Continue(())
+        } else {
+            Break(())
+        }
+    });
+    scratch.found
+}
+
+/// Looks for the flow under the client's own port, and then under the substitute ports. Sets `scratch.port`
+/// to the flow's port, or else to a port for a new flow. An unused port is preferred to that of a closed
+/// flow, because the task may be in TIME_WAIT.
+#[inline(always)]
+fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
+    let opens = scratch.headers.opens();
+    let tuple = scratch.headers.tuple;
+    scratch.port = NO_PORT;
+    let mut over = NO_PORT;
+    for number in 0..SNAT_PORTS + 1 {
+        if scratch.port != NO_PORT && flows::have_own_ports() != 0 {
+            return false;
+        }
+        let port_be = if number == 0 {
+            tuple.source_port_be
+        } else {
+            snat_port(
+                tuple.source_port_be,
+                tuple.destination_be.digest_be(),
+                tuple.destination_port_be,
+                number - 1,
+            )
+        };
+        flows::set_task_key(scratch, port_be, task_be);
+        let Some(found) = flows::find(scratch, FLOW_MESH) else {
+            if scratch.port == NO_PORT {
+                scratch.port = u32::from(port_be);
+            }
+            continue;
+        };
+        let own_port_be = flows::client_port(found.value, port_be);
+        let same = A::of(&found.value.dialed) == tuple.destination_be
+            && found.value.dialed_port_be == tuple.destination_port_be
+            && own_port_be == tuple.source_port_be;
+        if !same {
+            if over == NO_PORT && is_closed(found.value) {
+                over = u32::from(port_be);
+            }
+            continue;
+        }
+        scratch.port = u32::from(port_be);
+        if !is_closed(found.value) || !opens && belongs_to_flow(scratch, found.value) {
+            return true;
+        }
+        if !opens {
+            // The closed flow must not capture the newer connection once the port has settled.
+            flows::forget(&scratch.key);
+        }
+        return false;
+    }
+    if scratch.port == NO_PORT {
+        scratch.port = over;
+    }
+    false
+}
+
+/// Whether the packet belongs to this closed flow. While the port is unsettled, the client may have reused
+/// its port for a newer connection to another task.
+#[inline(always)]
+fn belongs_to_flow<A: Family>(scratch: &Scratch<A>, flow: &FlowValue) -> bool {
+    !scratch.mesh.unsettled || acknowledges_close(flow, scratch.headers.acknowledged)
+}
