@@ -7,3 +7,5 @@ pub mod link;
 pub mod pages;
 pub mod scan;
 pub mod size;
+pub mod stamps;
+pub mod threads;

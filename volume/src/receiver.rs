@@ -19,7 +19,8 @@ use crate::error::Error;
 use crate::io::content::{self, Job, Piece};
 use crate::io::folder::Folder;
 use crate::io::link::{self, GoOn, Link, blocking};
-use crate::io::scan::scan;
+use crate::io::scan::{Omitted, scan};
+use crate::io::threads;
 use crate::options::Options;
 
 /// How long and how often a session tries to lock the folder. A cancelled session holds the lock until its system call returns.
@@ -51,7 +52,7 @@ fn serve(link: &Link, location: &Path, options: Options) -> Result<(), Error> {
     let go_on = || link.check();
     lock(&folder, &go_on)?;
     let mut target = Target::new(&folder, &go_on, options.keep_free);
-    let (mut tree, mounts) = scan(&folder, options.memory, || link.check())?;
+    let (mut tree, Omitted { mounts, .. }) = scan(&folder, options.memory, || link.check())?;
     if let Some(path) = mounts.into_iter().next() {
         return Err(Error::Unsupported {
             path,
@@ -127,7 +128,7 @@ fn list(folder: &Folder, tree: Tree, link: &Link) -> Result<(), Error> {
 
 /// Tells the sender the hashes of the files whose names it has got, and ends the list.
 pub fn list_hashes(folder: &Folder, jobs: &[Job], link: &Link) -> Result<(), Error> {
-    content::read(folder, jobs, content::most_threads(), |job, piece| match piece {
+    content::read(folder, jobs, threads::max(), |job, piece| match piece {
         Piece::Holes(_) => link.check(),
         Piece::Span { number, hashes, .. } => {
             let hashes = hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect();

@@ -1,5 +1,6 @@
 //! The source's side of a copy, as its caller sees it.
 
+mod delta;
 pub mod driver;
 pub mod pass;
 mod tracking;

@@ -110,6 +110,7 @@ impl Folders {
         self.each(link, |session| {
             let pass = session.send_changes(link, mode)?;
             (all.read, all.sent) = (all.read + pass.read, all.sent + pass.sent);
+            all.compared += pass.compared;
             all.mounts.extend(pass.mounts);
             Ok(())
         })?;

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::io::content::{self, Piece};
 use crate::io::folder::Folder;
 use crate::io::link::GoOn;
+use crate::io::threads;
 
 /// Reads all files in `location`, which has the folder with this number. Fails with [`Error::Damaged`] if any checksum differs.
 pub fn verify(index: &Index, number: usize, location: &Path, go_on: GoOn) -> Result<(), Error> {
@@ -45,7 +46,7 @@ fn read_checksums(folder: &Folder, paths: &[&[u8]], go_on: GoOn) -> Result<Vec<C
         .flat_map(|(number, (path, entry))| content::jobs(number, path, entry))
         .collect();
     let checksums = Mutex::new(vec![0; paths.len()]);
-    content::read(folder, &jobs, content::most_threads(), |job, piece| match piece {
+    content::read(folder, &jobs, threads::max(), |job, piece| match piece {
         Piece::Holes(_) => go_on(),
         Piece::Span { number, hashes, .. } => {
             let checksum = checksum::of_span(job.entry.stamp.size, number, hashes);

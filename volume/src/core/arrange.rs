@@ -11,6 +11,9 @@ use super::path;
 use super::replica::{File, Replica};
 use super::wire::Body;
 
+/// The name of the temporary directory begins with this.
+pub const PARKING_PREFIX: &str = ".skep-renamed";
+
 pub struct Arrangement<'a> {
     /// The changes for the target, in order.
     pub changes: Vec<(Vec<u8>, Body)>,
@@ -96,12 +99,12 @@ fn plan(old: &Names, new: &Names, successors: &[Option<usize>], kinds: &[&Kind])
     }
 
     let mut changes = Vec::new();
-    let mut parking = b".skep-renamed".to_vec();
+    let mut parking = PARKING_PREFIX.as_bytes().to_vec();
     for attempt in 0.. {
         if !old.contains_key(&parking) && !new.contains_key(&parking) {
             break;
         }
-        parking = format!(".skep-renamed-{attempt}").into_bytes();
+        parking = format!("{PARKING_PREFIX}-{attempt}").into_bytes();
     }
     let mut parked = Vec::new();
     for (path, file) in old {

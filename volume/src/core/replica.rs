@@ -3,7 +3,7 @@
 //! The sender updates the replica with each change that it sends. A change that the target cannot apply ends the session, so the
 //! replica is never wrong in a session that goes on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::blocks::{self, BLOCKS_IN_SPAN, Blocks, Hash, SPAN};
@@ -36,6 +36,14 @@ pub struct File {
 impl File {
     pub fn is_current(&self, source: &Entry) -> bool {
         self.settled == Some(source.stamp)
+    }
+
+    /// Whether a pass has nothing to read or send for this file.
+    pub fn is_unchanged(&self, source: &Entry) -> bool {
+        self.is_current(source)
+            && self
+                .attributes
+                .is_some_and(|(_, accessed)| accessed == source.accessed)
     }
 
     /// Notes a change of the contents, after which the attributes and the checksum must be sent again.
@@ -110,9 +118,51 @@ impl Replica {
 
     /// Counts the memory anew, after names and files have changed.
     pub fn count_memory(&mut self) -> Result<(), Error> {
+        self.use_memory(self.estimate_memory(), self.memory)
+    }
+
+    /// Iterates over all names with their files.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &File)> {
+        self.names
+            .iter()
+            .map(|(path, number)| (path.as_slice(), &self.files[*number]))
+    }
+
+    /// Moves these names and their files to a new replica. `paths` must have either all names of a file or
+    /// none. The slots in `files` stay empty until the next [`arrange`](super::arrange::arrange).
+    pub fn split_off(&mut self, paths: &BTreeSet<Vec<u8>>) -> Self {
+        let mut subset = Self::default();
+        let mut numbers = HashMap::new();
+        for (path, old) in paths.iter().filter_map(|path| self.names.remove_entry(path)) {
+            let new = numbers.entry(old).or_insert_with(|| {
+                subset.files.push(std::mem::take(&mut self.files[old]));
+                subset.files.len() - 1
+            });
+            subset.names.insert(path, *new);
+        }
+        subset.memory = subset.estimate_memory();
+        self.memory = self.memory.saturating_sub(subset.memory);
+        subset.limit = self.limit.saturating_sub(self.memory);
+        subset
+    }
+
+    /// Reverses [`Self::split_off`].
+    pub fn merge(&mut self, subset: Self) {
+        let base = self.files.len();
+        self.names.extend(
+            subset
+                .names
+                .into_iter()
+                .map(|(path, number)| (path, base + number)),
+        );
+        self.files.extend(subset.files);
+        self.memory += subset.memory;
+    }
+
+    fn estimate_memory(&self) -> u64 {
         let names: u64 = self.names.keys().map(|path| memory_of_name(path)).sum();
         let hashes: u64 = self.files.iter().map(|file| file.blocks.memory()).sum();
-        self.use_memory(names + hashes, self.memory)
+        names + hashes
     }
 
     fn use_memory(&mut self, more: u64, less: u64) -> Result<(), Error> {

@@ -1,11 +1,9 @@
 //! Reads and hashes the contents of files, on several threads, and skips holes.
 
 use std::fs::File;
-use std::num::NonZero;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -69,11 +67,6 @@ impl Job<'_> {
     }
 }
 
-/// The threads that may hash at a time. More than eight are limited by memory or the disk.
-pub fn most_threads() -> usize {
-    thread::available_parallelism().map_or(1, NonZero::get).min(8)
-}
-
 pub enum Piece<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
@@ -108,19 +101,7 @@ pub fn read(
             }
         }
     };
-    thread::scope(|scope| {
-        for _ in 1..threads.min(jobs.len()) {
-            // If the host has no more threads, those that run do all jobs.
-            if thread::Builder::new()
-                .name("volume-read".into())
-                .spawn_scoped(scope, work)
-                .is_err()
-            {
-                break;
-            }
-        }
-        work();
-    });
+    super::threads::run(threads.min(jobs.len()), work);
     failure.into_inner().map_or(Ok(()), Err)
 }
 

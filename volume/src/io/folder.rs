@@ -128,10 +128,15 @@ impl Handle {
 
     /// Describes the file. The target of a symbolic link stays empty.
     pub fn stat(&self) -> Result<Entry> {
+        self.stat_child(b"")
+    }
+
+    /// Describes a file in this directory. `name` must be a single component of a valid path, or empty.
+    pub fn stat_child(&self, name: &[u8]) -> Result<Entry> {
         let stat = fs::statx(
             self,
-            "",
-            AtFlags::EMPTY_PATH,
+            name,
+            AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT,
             StatxFlags::BASIC_STATS | StatxFlags::BTIME,
         )?;
         let time = |stamp: StatxTimestamp| Time {

@@ -11,66 +11,153 @@ use crate::core::entry::{Entry, Kind, Tree, memory_of_name};
 use crate::core::path;
 use crate::error::Error;
 
-/// Returns all entries, and the mount points that were left out. Calls `go_on` for each entry, and stops if that fails.
+/// The parts of a folder that a scan has left out.
+#[derive(Default)]
+pub struct Omitted {
+    /// The mount points, formatted for messages.
+    pub mounts: Vec<String>,
+    /// The directories that contain a mount point, or that moved before they were listed.
+    pub incomplete: Vec<Vec<u8>>,
+}
+
+/// Returns all entries. Calls `go_on` for each entry, and stops if that fails.
 pub fn scan(
     folder: &Folder,
     memory: u64,
     go_on: impl Fn() -> Result<(), Error>,
-) -> Result<(Tree, Vec<String>), Error> {
+) -> Result<(Tree, Omitted), Error> {
     let mut tree = Tree::new();
-    let mounts = walk(folder, memory, |path, entry| {
+    let omitted = walk(folder, memory, |path, entry| {
         tree.insert(path, entry);
         go_on()
     })?;
-    Ok((tree, mounts))
+    Ok((tree, omitted))
 }
 
-/// Calls `visit` once for each path, for a directory before its contents. Returns the mount points, which it neither visits nor enters.
-/// Fails if a list of all entries would take more than `memory` bytes.
+/// Calls `visit` once for each path, for a directory before its contents. Mount points are neither visited
+/// nor entered. Fails if a list of all entries would take more than `memory` bytes.
 pub fn walk(
     folder: &Folder,
     memory: u64,
-    mut visit: impl FnMut(Vec<u8>, Entry) -> Result<(), Error>,
-) -> Result<Vec<String>, Error> {
-    let root = folder
-        .find(b"")
-        .and_then(describe)
-        .map_err(folder.error("read", b""))?;
-    visit(Vec::new(), root)?;
-    let mut budget = Budget {
-        used: 0,
-        limit: memory,
-    };
-    let mut mounts = Vec::new();
-    let mut pending = vec![Vec::new()];
-    while let Some(parent) = pending.pop() {
-        let Some((directory, names)) = list(folder, &parent, &mut budget)? else {
-            continue;
-        };
-        for name in names {
-            let path = path::join(&parent, &name);
-            if path.len() > path::LONGEST {
-                let reason = "its path is longer than 16384 bytes";
-                return Err(Error::Unsupported {
-                    path: path::show(&path),
-                    reason,
-                });
-            }
-            let found = find_below(directory.as_fd(), &name).and_then(describe);
-            if matches!(found, Err(Errno::XDEV)) {
-                mounts.push(path::show(&path));
-            }
-            let Some(entry) = unless_changed(found).map_err(folder.error("read", &path))? else {
-                continue;
-            };
-            budget.spend(4 * entry.kind.target.len() as u64)?;
-            if entry.kind.is_directory() {
-                pending.push(path.clone());
-            }
-            visit(path, entry)?;
+    visit: impl FnMut(Vec<u8>, Entry) -> Result<(), Error>,
+) -> Result<Omitted, Error> {
+    let mut scanner = Scanner::new(folder, memory);
+    scanner.walk(b"", |_| false, visit)?;
+    Ok(scanner.omitted)
+}
+
+/// Scans parts of one folder within a common memory limit.
+pub struct Scanner<'a> {
+    folder: &'a Folder,
+    budget: Budget,
+    pub omitted: Omitted,
+}
+
+impl<'a> Scanner<'a> {
+    pub fn new(folder: &'a Folder, memory: u64) -> Self {
+        Self {
+            folder,
+            budget: Budget {
+                used: 0,
+                limit: memory,
+            },
+            omitted: Omitted::default(),
         }
     }
-    Ok(mounts)
+
+    /// Returns `None` if the path is gone or is a mount point.
+    pub fn entry(&mut self, path: &[u8]) -> Result<Option<Entry>, Error> {
+        self.describe(path, self.folder.find(path))
+    }
+
+    /// Visits `start` and everything below it, except the subtrees for which `skip` is true.
+    pub fn walk(
+        &mut self,
+        start: &[u8],
+        skip: impl Fn(&[u8]) -> bool,
+        mut visit: impl FnMut(Vec<u8>, Entry) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let Some(first) = self.entry(start)? else {
+            return Ok(());
+        };
+        let mut pending = Vec::new();
+        if first.kind.is_directory() {
+            pending.push((start.to_vec(), first.clone()));
+        }
+        visit(start.to_vec(), first)?;
+        while let Some((parent, entry)) = pending.pop() {
+            let Some((directory, paths)) = self.list(&parent, &entry, &skip)? else {
+                self.omitted.incomplete.push(parent);
+                continue;
+            };
+            for path in paths {
+                let found = find_below(directory.as_fd(), path::split(&path).1);
+                let Some(entry) = self.describe(&path, found)? else {
+                    continue;
+                };
+                if entry.kind.is_directory() {
+                    pending.push((path.clone(), entry.clone()));
+                }
+                visit(path, entry)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&mut self, path: &[u8], found: Result<Handle, Errno>) -> Result<Option<Entry>, Error> {
+        if path.len() > path::LONGEST {
+            return Err(Error::Unsupported {
+                path: path::show(path),
+                reason: "its path is longer than 16384 bytes",
+            });
+        }
+        if matches!(found, Err(Errno::XDEV)) {
+            self.omitted.mounts.push(path::show(path));
+            self.omitted.incomplete.push(path::split(path).0.to_vec());
+        }
+        let entry = found.and_then(read_entry);
+        // A missing root must not look like an empty folder.
+        let entry = if path.is_empty() {
+            entry.map(Some)
+        } else {
+            unless_changed(entry)
+        };
+        let entry = entry.map_err(self.folder.error("read", path))?;
+        if let Some(entry) = &entry {
+            self.budget.spend(4 * entry.kind.target.len() as u64)?;
+        }
+        Ok(entry)
+    }
+
+    /// Returns the paths in a directory, or `None` if `path` no longer leads to that directory.
+    fn list(
+        &mut self,
+        path: &[u8],
+        entry: &Entry,
+        skip: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<(Handle, Paths)>, Error> {
+        let failed = self.folder.error("list", path);
+        let opened = self.folder.find(path).and_then(|handle| {
+            let handle = handle.expect(entry)?;
+            Ok((Dir::new(handle.open(OFlags::RDONLY)?)?, handle))
+        });
+        let Some((directory, handle)) = unless_changed(opened).map_err(&failed)? else {
+            return Ok(None);
+        };
+        let mut paths = Paths::new();
+        for found in directory {
+            let Some(found) = unless_changed(found).map_err(&failed)? else {
+                break;
+            };
+            let name = found.file_name().to_bytes();
+            let child = path::join(path, name);
+            if name != b"." && name != b".." && !skip(&child) {
+                self.budget.spend(memory_of_name(&child))?;
+                paths.insert(child);
+            }
+        }
+        Ok(Some((handle, paths)))
+    }
 }
 
 struct Budget {
@@ -89,35 +176,9 @@ impl Budget {
 }
 
 /// A set, because `readdir` can return a name twice while the directory changes.
-type Names = BTreeSet<Vec<u8>>;
+type Paths = BTreeSet<Vec<u8>>;
 
-/// The names in a directory, or `None` if the path is no directory any more.
-fn list(folder: &Folder, path: &[u8], budget: &mut Budget) -> Result<Option<(Handle, Names)>, Error> {
-    let failed = folder.error("list", path);
-    let opened = folder.find(path).and_then(|handle| {
-        if !handle.stat()?.kind.is_directory() {
-            return Err(Errno::NOTDIR);
-        }
-        Ok((Dir::new(handle.open(OFlags::RDONLY)?)?, handle))
-    });
-    let Some((directory, handle)) = unless_changed(opened).map_err(&failed)? else {
-        return Ok(None);
-    };
-    let mut names = Names::new();
-    for found in directory {
-        let Some(found) = unless_changed(found).map_err(&failed)? else {
-            break;
-        };
-        let name = found.file_name().to_bytes();
-        if name != b"." && name != b".." {
-            budget.spend(memory_of_name(&path::join(path, name)))?;
-            names.insert(name.to_vec());
-        }
-    }
-    Ok(Some((handle, names)))
-}
-
-fn describe(handle: Handle) -> Result<Entry, Errno> {
+fn read_entry(handle: Handle) -> Result<Entry, Errno> {
     let mut entry = handle.stat()?;
     if entry.kind.format == Kind::SYMLINK {
         entry.kind.target = fs::readlinkat(&handle, "", Vec::new())?.into_bytes();

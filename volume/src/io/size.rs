@@ -48,7 +48,7 @@ pub async fn measure(folder: &Path) -> Result<Size, Error> {
     cancellable(move |go_on| {
         let folder = open_through_links(&location, "source")?;
         let (mut bytes, mut entries, mut linked) = (0u64, 0, HashSet::new());
-        let mounts = walk(&folder, Options::default().memory, |path, entry| {
+        let omitted = walk(&folder, Options::default().memory, |path, entry| {
             go_on()?;
             entries += u64::from(!path.is_empty());
             if !entry.has_other_names() || linked.insert(entry.stamp.inode) {
@@ -59,7 +59,7 @@ pub async fn measure(folder: &Path) -> Result<Size, Error> {
         Ok(Size {
             bytes,
             entries,
-            mounts,
+            mounts: omitted.mounts,
         })
     })
     .await

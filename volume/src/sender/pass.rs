@@ -16,11 +16,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::delta::{self, Delta};
 use super::tracking::Tracking;
 use super::transfer::{Progress, Snapshot, Transfer};
-use crate::core::arrange::arrange;
-use crate::core::entry::{Time, Tree};
-use crate::core::path;
+use crate::core::entry::Time;
 use crate::core::replica::Replica;
 use crate::core::wire::Body;
 use crate::error::Error;
@@ -36,6 +35,8 @@ pub struct Pass {
     /// The size of the files that may have changed, and were read.
     pub read: u64,
     pub sent: u64,
+    /// The number of names that were compared with the target, beyond a check of their time stamps.
+    pub compared: usize,
     pub took: Duration,
     /// The mount points inside the folder. They were left out.
     pub mounts: Vec<String>,
@@ -56,6 +57,10 @@ pub struct Session {
     location: PathBuf,
     options: Options,
     replica: Replica,
+    /// The part of the replica that a frozen pass has split off. [`Session::send_snapshots`] merges it back.
+    delta: Replica,
+    /// The directories whose contents the replica may lack, whatever their time stamps say.
+    incomplete: Vec<Vec<u8>>,
     progress: watch::Sender<Progress>,
     snapshots: Vec<Snapshot>,
     tracking: Tracking,
@@ -68,6 +73,8 @@ impl Session {
             location,
             options,
             replica: Replica::new(options.memory),
+            delta: Replica::default(),
+            incomplete: vec![Vec::new()],
             progress,
             snapshots: Vec::new(),
             tracking: Tracking::default(),
@@ -123,44 +130,70 @@ impl Session {
             };
         });
         let folder = Folder::open(&self.location, "source")?;
-        let scan = || scan::scan(&folder, self.options.memory, || link.check());
-        let (mut settled_before, mut changes) = (None, None);
-        if mode == Mode::Live && folder.has_reliable_stamps() {
-            if self.tracking.needs_scan(&folder) {
+        let pass = match mode {
+            Mode::Live => self.send_all(&folder, link)?,
+            Mode::Still | Mode::Frozen => self.send_delta(&folder, link, mode)?,
+        };
+        Ok(Pass {
+            sent: link.sent() - sent_before,
+            took: start.elapsed(),
+            ..pass
+        })
+    }
+
+    fn send_all(&mut self, folder: &Folder, link: &Link) -> Result<Pass, Error> {
+        let scan = || scan::scan(folder, self.options.memory, || link.check());
+        let mut settled_before = None;
+        let mut changes = Changes::new();
+        if folder.has_reliable_stamps() {
+            if self.tracking.needs_scan(folder) {
                 self.tracking.note(&scan()?.0);
             }
             settled_before = ago(self.options.settle);
-            changes = Some(self.tracking.take_changes(&folder));
+            changes = self.tracking.take_changes(folder);
             rustix::fs::syncfs(folder.root()).map_err(folder.error("sync", b""))?;
         }
-        let (tree, mounts) = scan()?;
+        let (tree, omitted) = scan()?;
+        self.incomplete = omitted.incomplete;
         self.tracking.note(&tree);
-        // A write after the scan shows in its time stamp, and one before the scan in these changes.
-        let changes = changes.unwrap_or_else(|| self.tracking.changes(&folder));
-        let arrangement = arrange(&mut self.replica, &tree);
-        self.replica.count_memory()?;
-        for (path, change) in arrangement.changes {
-            link.send(&path, change)?;
-        }
         let transfer = Transfer {
-            folder: &folder,
+            folder,
             link,
             progress: &self.progress,
-            is_last: mode != Mode::Live,
+            is_last: false,
             changes: &changes,
-            sources: &arrangement.sources,
+        };
+        Ok(Pass {
+            read: transfer.send(&mut self.replica, &tree, settled_before, None)?,
+            compared: tree.len(),
+            mounts: omitted.mounts,
+            ..Pass::default()
+        })
+    }
+
+    fn send_delta(&mut self, folder: &Folder, link: &Link, mode: Mode) -> Result<Pass, Error> {
+        let memory = self.options.memory;
+        let Delta { old, tree, omitted } =
+            delta::scan(folder, &self.replica, &self.incomplete, memory, &|| link.check())?;
+        self.incomplete = omitted.incomplete;
+        self.delta = self.replica.split_off(&old);
+        let transfer = Transfer {
+            folder,
+            link,
+            progress: &self.progress,
+            is_last: true,
+            // A write after the scan shows in its time stamp, and one before the scan in these changes.
+            changes: &self.tracking.changes(folder),
         };
         let may_wait = mode == Mode::Frozen && folder.has_reliable_stamps();
         let snapshots = may_wait.then_some(&mut self.snapshots);
-        let read = transfer.send(&mut self.replica, settled_before, snapshots)?;
-        if mode != Mode::Live {
-            check_unchanged(&folder, &tree, self.options.memory)?;
-        }
+        let read = transfer.send(&mut self.delta, &tree, None, snapshots)?;
+        delta::check_unchanged(folder, &self.replica, &tree)?;
         Ok(Pass {
             read,
-            sent: link.sent() - sent_before,
-            took: start.elapsed(),
-            mounts,
+            compared: tree.len(),
+            mounts: omitted.mounts,
+            ..Pass::default()
         })
     }
 
@@ -172,9 +205,10 @@ impl Session {
             progress: &self.progress,
             is_last: false,
             changes: &Changes::new(),
-            sources: &[],
         };
-        transfer.send_snapshots(&mut self.replica, &std::mem::take(&mut self.snapshots))
+        transfer.send_snapshots(&mut self.delta, &std::mem::take(&mut self.snapshots))?;
+        self.replica.merge(std::mem::take(&mut self.delta));
+        Ok(())
     }
 
     /// Sends the checksums of the files that have changed since the last call. The first call sends all.
@@ -206,15 +240,4 @@ fn ago(duration: Duration) -> Option<Time> {
         seconds: time.as_secs().try_into().ok()?,
         nanos: time.subsec_nanos(),
     })
-}
-
-/// Scans the folder again. A removed name shows in the stamp of its directory.
-fn check_unchanged(folder: &Folder, tree: &Tree, memory: u64) -> Result<(), Error> {
-    let compared = scan::walk(folder, memory, |path, now| match tree.get(&path) {
-        Some(before) if before.stamp == now.stamp => Ok(()),
-        _ => Err(Error::StillWritten {
-            path: path::show(&path),
-        }),
-    });
-    compared.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Sends the contents and attributes that differ, after the target has got its names.
+//! Sends the names, contents and attributes that differ between a scan and the replica.
 
 use std::collections::HashSet;
 use std::fs;
@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
+use crate::core::arrange::{Arrangement, arrange};
 use crate::core::blocks::{self, BLOCK, Fill, Hash, Marks, SPAN, UNREAD};
-use crate::core::entry::{Entry, Time};
+use crate::core::entry::{Entry, Time, Tree};
 use crate::core::path;
 use crate::core::replica::{File, Replica};
 use crate::core::wire::{Body, Extent, Write};
@@ -20,6 +21,7 @@ use crate::io::content::{self, Job, Piece};
 use crate::io::folder::{Folder, unless_changed};
 use crate::io::link::Link;
 use crate::io::pages::{Changes, now};
+use crate::io::threads;
 
 /// Reading a smaller file takes less time than a snapshot of it.
 const LEAST_FOR_SNAPSHOT: u64 = 1 << 20;
@@ -61,8 +63,6 @@ pub struct Transfer<'a> {
     pub progress: &'a watch::Sender<Progress>,
     pub is_last: bool,
     pub changes: &'a Changes,
-    /// The source of each file of the replica.
-    pub sources: &'a [(&'a [u8], &'a Entry)],
 }
 
 impl Transfer<'_> {
@@ -72,11 +72,17 @@ impl Transfer<'_> {
     pub fn send(
         &self,
         replica: &mut Replica,
+        tree: &Tree,
         settled_before: Option<Time>,
         mut snapshots: Option<&mut Vec<Snapshot>>,
     ) -> Result<u64, Error> {
+        let Arrangement { changes, sources } = arrange(replica, tree);
+        replica.count_memory()?;
+        for (path, change) in changes {
+            self.link.send(&path, change)?;
+        }
         let mut jobs = Vec::new();
-        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(self.sources).enumerate() {
+        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(&sources).enumerate() {
             let marks = self.changed_blocks(file, entry);
             if !file.is_current(entry) {
                 file.settled = None;
@@ -111,11 +117,8 @@ impl Transfer<'_> {
         for number in &missed {
             replica.files[*number].tracked = None;
         }
-        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(self.sources).enumerate() {
-            let has_attributes = file
-                .attributes
-                .is_some_and(|(_, accessed)| accessed == entry.accessed);
-            if file.is_current(entry) && has_attributes {
+        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(&sources).enumerate() {
+            if file.is_unchanged(entry) {
                 continue;
             }
             let is_complete = self.send_attributes(file, path, entry)? && !missed.contains(&number);
@@ -185,7 +188,7 @@ impl Transfer<'_> {
     fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
         let (replica, missed) = (Mutex::new(replica), Mutex::new(HashSet::new()));
         // While the program runs, it keeps half of the processors.
-        let threads = content::most_threads().div_ceil(if self.is_last { 1 } else { 2 });
+        let threads = threads::max().div_ceil(if self.is_last { 1 } else { 2 });
         content::read(self.folder, jobs, threads, |job, piece| {
             self.link.check()?;
             let (read, changes) = match piece {

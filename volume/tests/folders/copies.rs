@@ -129,6 +129,10 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
             pair = Pair::start(disk).await;
             continue;
         }
+        if at % 3 != 0 {
+            // The freeze skips only files that have settled.
+            tokio::time::sleep(2 * SETTLE).await;
+        }
         pair.copier.catch_up().await.unwrap();
         change(&late, 1);
         remember(disk, at);
@@ -574,4 +578,58 @@ async fn a_size_that_the_standby_cannot_store_is_refused_before_the_commit() {
     assert!(error.to_string().contains("File too large"), "{error}");
     pair.end().await;
     assert_instant(&disk, &disk.target, NEWEST, 1).await;
+}
+
+/// `SKEP_FILES` sets the number of files, to measure the freeze.
+#[tokio::test]
+async fn the_freeze_compares_only_the_changed_files_of_a_large_folder() {
+    let files: usize = std::env::var("SKEP_FILES").map_or(2100, |count| count.parse().unwrap());
+    let disk = Disk::new(&format!("{EXT4} -N {}", 6 * files));
+    let root = &folders_in(&disk.source)[0];
+    for number in 0..files {
+        let directory = root.join((number / 1000).to_string());
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(number.to_string()), "").unwrap();
+    }
+    tokio::time::sleep(2 * SETTLE).await;
+    let mut pair = Pair::start(&disk).await;
+    pair.copier.catch_up().await.unwrap();
+    sh(root, "echo more >>0/5; echo new >1/new; rm 1/1999");
+    let pass = pair.copier.capture().await.unwrap().unwrap();
+    println!("{files} files: {pass:?}");
+    // Two files, their directories, and the two roots.
+    assert_eq!(pass.compared, 6);
+    pair.copier.end_round(commit(1)).await.unwrap();
+    pair.end().await;
+    remember(&disk, 1);
+    assert_instant(&disk, &disk.target, 1, 1).await;
+}
+
+#[tokio::test]
+async fn the_freeze_finds_changes_that_leave_the_time_stamps_of_a_file_alone() {
+    let disk = Disk::new(EXT4);
+    let root = &folders_in(&disk.source)[0];
+    sh(
+        root,
+        "mkdir -p a/b c/b d .skep-renamed; echo 1 >a/b/f; echo 2 >c/b/f; ln a/b/f d/link",
+    );
+    let mut pair = Pair::start(&disk).await;
+    let scripts = [
+        "mv a/b a/e",
+        "mv a/e x; mv c/b a/e; mv x c/b",
+        "mv c ../../away",
+        "mv ../../away a/back",
+    ];
+    for (at, script) in (1..).zip(scripts) {
+        tokio::time::sleep(2 * SETTLE).await;
+        pair.copier.catch_up().await.unwrap();
+        sh(root, script);
+        pair.copier.capture().await.unwrap().unwrap();
+        pair.copier.end_round(commit(at)).await.unwrap();
+        remember(&disk, at);
+    }
+    pair.end().await;
+    for at in 1..=4 {
+        assert_instant(&disk, &disk.target, at, at).await;
+    }
 }
