@@ -19,13 +19,13 @@ use skep_swarm::model::{LeaseItem, ReportLease};
 use tokio::process::Child;
 use tokio::time::sleep;
 
-use crate::backups::order::own_command;
 use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::blocking::in_place;
 use crate::moves::fault::Fault;
 use crate::moves::store::Store;
+use crate::volumes::process::own_command;
 use orders::{Files, Order, Orders};
 
 /// How often the agent looks after the warden, while there is a lease.

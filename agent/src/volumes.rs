@@ -7,6 +7,7 @@
 
 pub mod marker;
 pub mod prepare;
+pub mod process;
 pub mod requests;
 pub mod verify;
 

@@ -2,14 +2,18 @@
 
 use rustix::io::Errno;
 
+/// The alias keeps serde from borrowing these fields from its input.
+type StaticStr = &'static str;
+
 /// Why a copy failed. Each text is a whole clause for users. A side that fails sends its text to the other side.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum Error {
     #[error("cannot {action} {path} on the {side}: {errno}")]
+    #[serde(skip)]
     File {
-        action: &'static str,
+        action: StaticStr,
         path: String,
-        side: &'static str,
+        side: StaticStr,
         errno: Errno,
     },
     #[error("the target's disk is full: there is no room for {path}")]
@@ -19,13 +23,15 @@ pub enum Error {
     #[error("the folder has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]
     TooLarge { limit: u64 },
     #[error("{path} cannot be copied: {reason}")]
-    Unsupported { path: String, reason: &'static str },
+    #[serde(skip)]
+    Unsupported { path: String, reason: StaticStr },
     #[error("another copy still writes to the target's folder")]
     Busy,
     #[error("the connection between source and target broke: {0}")]
     Connection(String),
     #[error("the other node sent an invalid message: {0}")]
-    Protocol(&'static str),
+    #[serde(skip)]
+    Protocol(StaticStr),
     #[error(
         "the nodes have no version of the copy protocol in common ({ours} and {theirs}): upgrade the older node"
     )]
@@ -44,9 +50,26 @@ pub enum Error {
     /// Work on a repository of backups has failed.
     #[error("{0}")]
     Backup(String),
+    /// A permanent failure in or of a worker process.
+    #[error("{0}")]
+    Worker(String),
 }
 
 impl Error {
+    pub(crate) fn worker(cause: impl std::fmt::Display) -> Self {
+        Self::Worker(format!("the volume worker process failed: {cause}"))
+    }
+
+    /// Replaces the variants that serde skips by their text.
+    pub(crate) fn into_serializable(self) -> Self {
+        match self {
+            Self::File { .. } | Self::Unsupported { .. } | Self::Protocol(_) => {
+                Self::Worker(self.to_string())
+            }
+            other => other,
+        }
+    }
+
     /// Whether a new session may succeed although nobody has repaired anything.
     pub fn is_transient(&self) -> bool {
         match self {

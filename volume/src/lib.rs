@@ -9,7 +9,7 @@
 //! [`copies`] keeps a copy on another node that is always one whole instant, and has a history. [`backups`] stores folders in a repository in restic's format.
 //!
 //! The receiver does not trust the sender, and the sender does not trust the program that writes the folder. `io/folder.rs` opens all
-//! files, and never follows a symbolic link or enters a mount.
+//! files, and never follows a symbolic link or enters a mount. [`worker`] runs the work in child processes.
 
 pub mod backups;
 pub mod copies;
@@ -19,6 +19,7 @@ mod io;
 mod options;
 mod receiver;
 mod sender;
+pub mod worker;
 
 pub use error::Error;
 pub use io::size::{Room, Size, measure, mount_of, room};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The limits of one side of a copy.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Options {
     /// The receiver fails when fewer bytes than this are free on its disk, so that other programs can still write.
     pub keep_free: u64,

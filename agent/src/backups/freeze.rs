@@ -18,12 +18,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::order::own_command;
 use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::io::blocking::in_place;
 use crate::measure;
 use crate::moves::fault::Fault;
+use crate::volumes::process::own_command;
 
 /// In the agent's run directory, which a reboot empties.
 const NOTE: &str = "frozen";

@@ -1,22 +1,20 @@
 //! Starts the process that works on the repository (`worker.rs`), and defines what the two say to each other.
 //!
 //! The work needs much memory, cannot be cancelled, and may hang on a dead NFS server. A process of its own keeps all that away from
-//! the agent. The secrets reach it through a pipe, because other users can read a command line.
+//! the agent. The secrets reach it through a socket, because other users can read a command line.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use skep_swarm::model::RepositoryItem;
 use skep_volume::backups::{Backup, Part};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
+use skep_volume::worker::{Process, Response};
 use tokio::time::timeout;
 
 use crate::moves::fault::Fault;
+use crate::volumes::process::own_command;
 
 /// The longest time in which the work may make no progress.
 const SILENCE: Duration = Duration::from_secs(30 * 60);
@@ -52,71 +50,32 @@ pub struct Order {
     pub work: Work,
 }
 
-/// A line of the worker's output.
-#[derive(Serialize, Deserialize)]
-pub enum Line {
-    /// The work has advanced, and has handled this many bytes of files.
-    Progress(u64),
-    Done(Value),
-    Failed(String),
-}
-
-/// A command for this program. `/proc/self/exe` refers to the running program, even if the program's file has been replaced.
-pub fn own_command(subcommand: &str) -> Command {
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("skep").args(["volume", subcommand]).process_group(0);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    command
-}
-
 /// Dropping the future ends the work.
 pub async fn order<T: DeserializeOwned>(
     repository: &RepositoryItem,
     work: Work,
     progress: impl Fn(u64),
 ) -> Result<T, Fault> {
-    let broken = |error: &dyn std::fmt::Display| Fault::lasting(format!("the process for backups: {error}"));
-    let mut child = own_command("work")
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| broken(&error))?;
-    let (Some(mut input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-        return Err(broken(&"it has no pipes"));
+    let mut command = own_command("work");
+    command.kill_on_drop(true);
+    let mut process = Process::spawn(command, tokio::io::empty())?;
+    process
+        .send(Order {
+            repository: repository.encode_to_vec(),
+            work,
+        })
+        .await?;
+    let stalled = |_| {
+        let minutes = SILENCE.as_secs() / 60;
+        Fault::lasting(format!(
+            "{} made no progress for {minutes} min",
+            repository.location
+        ))
     };
-    let order = json!(Order {
-        repository: repository.encode_to_vec(),
-        work
-    })
-    .to_string()
-        + "\n";
-    input
-        .write_all(order.as_bytes())
-        .await
-        .map_err(|error| broken(&error))?;
-    let mut lines = BufReader::new(output).lines();
     loop {
-        let silent = |_| {
-            Fault::lasting(format!(
-                "{} made no progress for {} min",
-                repository.location,
-                SILENCE.as_secs() / 60
-            ))
-        };
-        let Some(line) = timeout(SILENCE, lines.next_line())
-            .await
-            .map_err(silent)?
-            .map_err(|error| broken(&error))?
-        else {
-            let status = child.wait().await.map_err(|error| broken(&error))?;
-            return Err(broken(&format!("it ended without an answer ({status})")));
-        };
-        // An error of the parser could quote a secret.
-        match serde_json::from_str(&line).map_err(|_| broken(&"its answer cannot be read"))? {
-            Line::Progress(bytes) => progress(bytes),
-            Line::Done(value) => {
-                return serde_json::from_value(value).map_err(|_| broken(&"its answer cannot be read"));
-            }
-            Line::Failed(text) => return Err(Fault::lasting(text)),
+        match timeout(SILENCE, process.receive()).await.map_err(stalled)?? {
+            Response::Progress(bytes) => progress(bytes),
+            Response::Done(value) => return Ok(value),
         }
     }
 }

@@ -8,7 +8,8 @@ use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_swarm::core::volume_backups::labels::{BEFORE, PAUSE};
 use skep_volume::backups::{Backup, Identity, Part};
-use skep_volume::{Error, Options, Progress, Sender, receive};
+use skep_volume::worker::Sender;
+use skep_volume::{Error, Options, Progress};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +20,7 @@ use crate::io::blocking::in_place;
 use crate::io::docker::backups::{hidden_volume, service_of};
 use crate::moves::fault::{Fault, ensure_whole};
 use crate::moves::place::for_copy;
+use crate::volumes::process::TRANSFER;
 use crate::volumes::verify::{note_backup, verify};
 
 /// The default of the label `skep.volume.pause`.
@@ -169,8 +171,8 @@ async fn copy(
         let ((near, far), (progress, counter)) =
             (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
         let folder = in_place(|| for_copy(volume, live))?;
-        starts.push(async move { Sender::start(near, &folder, options, progress).await });
-        receivers.push(receive(far, &part.folder, options));
+        starts.push(TRANSFER.start_sender(near, folder, options, progress));
+        receivers.push(TRANSFER.receive(far, part.folder.clone(), options));
         counters.push(counter);
     }
     let sending = async {

@@ -1,63 +1,51 @@
 //! `skep volume work`: the process that reads and writes the repository for the agent. `order.rs` starts it.
 
-use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use prost::Message;
 use serde_json::{Value, json};
 use skep_swarm::model::RepositoryItem;
 use skep_volume::backups::{Activity, FolderStorage, Repository, Storage};
+use skep_volume::worker::{Channel, serve};
 use skep_volume::{Error, Options};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::order::{Line, Order, Work};
+use super::order::{Order, Work};
 use super::s3::S3;
 use crate::io::blocking::blocking;
-use crate::io::memory::forbid_dumps;
 
 /// Each report of progress becomes an entry in the Raft log.
 const PROGRESS: Duration = Duration::from_secs(2);
 
 /// # Errors
-/// The agent's order cannot be read, or the agent is gone.
+/// The agent has not started this process.
 pub async fn run() -> anyhow::Result<()> {
-    forbid_dumps()?;
-    // The agent is protected from the kernel's killer when memory runs out. This process should go first instead.
-    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "500") {
-        eprintln!("cannot raise the OOM score of the process for backups: {error}");
-    }
-    let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
-    let Order { repository, work } =
-        serde_json::from_str(&line).map_err(|_| anyhow!("the order cannot be read"))?;
-    let repository = RepositoryItem::decode(repository.as_slice())?;
-    std::thread::spawn(|| {
-        drop(io::copy(&mut io::stdin(), &mut io::sink()));
-        std::process::exit(1);
-    });
+    serve(handle).await?;
+    // A return would wait for work that cannot be cancelled.
+    std::process::exit(0)
+}
+
+async fn handle(channel: &mut Channel) -> Result<(), Error> {
+    let Order { repository, work } = channel.request().await?;
+    let repository =
+        RepositoryItem::decode(repository.as_slice()).map_err(|error| Error::Backup(error.to_string()))?;
     let (activity, runtime) = (Arc::new(Activity::default()), Handle::current());
     let counters = activity.clone();
     let mut working = std::pin::pin!(blocking(move || perform(&repository, work, activity, runtime)));
     let mut steps = 0;
     loop {
         match timeout(PROGRESS, &mut working).await {
-            Ok(Ok(answer)) => return tell(&Line::Done(answer)),
-            Ok(Err(error)) => return tell(&Line::Failed(error.to_string())),
+            Ok(result) => return channel.respond(result?).await,
             Err(_) if counters.steps.load(Ordering::Relaxed) == steps => {}
             Err(_) => {
                 steps = counters.steps.load(Ordering::Relaxed);
-                tell(&Line::Progress(counters.bytes.load(Ordering::Relaxed)))?;
+                channel.report(counters.bytes.load(Ordering::Relaxed)).await?;
             }
         }
     }
-}
-
-fn tell(line: &Line) -> anyhow::Result<()> {
-    Ok(writeln!(io::stdout(), "{}", json!(line))?)
 }
 
 fn perform(

@@ -23,6 +23,7 @@ use super::show::{list, rows_of, text};
 use super::stats::bytes;
 use crate::backups::{freeze, worker};
 use crate::leases::warden;
+use crate::logging::{self, Log};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -105,6 +106,9 @@ pub enum VolumeCommand {
     /// Work on the repository of backups; started by the agent
     #[command(hide = true)]
     Work,
+    /// Send, receive or measure the contents of volumes; started by the agent
+    #[command(hide = true)]
+    Transfer(Log),
     /// Renew the leases of volumes, and freeze tasks whose lease has run out; started by the agent
     #[command(hide = true)]
     Warden { state_dir: PathBuf, run_dir: PathBuf },
@@ -169,6 +173,10 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Prune => jobs::run(VolumeJobKind::Prune, None, jobs::Origin::default(), false).await?,
         VolumeCommand::Jobs(output) => output.output.print(jobs::all().await?, jobs::shown)?,
         VolumeCommand::Work => worker::run().await?,
+        VolumeCommand::Transfer(log) => {
+            logging::begin(&log)?;
+            skep_volume::worker::serve_transfer().await?;
+        }
         VolumeCommand::Freeze {
             milliseconds,
             switches,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use skep_swarm::model::{CopyItem, CopyStatus};
-use skep_volume::copies::{Held, hold, send_back};
+use skep_volume::copies::Held;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -12,6 +12,7 @@ use super::shelf::Shelf;
 use crate::moves::door::{Arrival, Door};
 use crate::moves::fault::{Fault, PATIENCE, until};
 use crate::publish::publish;
+use crate::volumes::process::TRANSFER;
 
 /// Each report of a first copy's progress is an entry in the Raft log.
 const PROGRESS: Duration = Duration::from_secs(2);
@@ -76,17 +77,21 @@ async fn serve(
     let line = connection.welcome().await?;
     match greeting.wanted_at {
         // The source gets the error, and the copy is not at fault.
-        Some(at) => send_back(line, &location, number, at, options)
+        Some(at) => TRANSFER
+            .send_back(line, location, number, at, options)
             .await
             .map_err(|error| Fault::transient(error.to_string())),
-        None => match hold(line, &location, item.volumes.len(), options, held.clone()).await {
-            skep_volume::Error::Peer { text, .. } => Err(Fault::transient(text)),
-            error @ skep_volume::Error::Full { .. } if held.borrow().at == 0 => {
+        None => match TRANSFER
+            .hold(line, location, item.volumes.len(), options, held)
+            .await
+        {
+            Err(skep_volume::Error::Peer { text, .. }) => Err(Fault::transient(text)),
+            Err(error @ skep_volume::Error::Full { .. }) if shelf.held(&item.id).await?.at == 0 => {
                 shelf.discard(&item.id).await?;
                 held.send_replace(Held::default());
                 Err(error.into())
             }
-            error => Err(error.into()),
+            result => Ok(result?),
         },
     }
 }

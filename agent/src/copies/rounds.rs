@@ -8,9 +8,10 @@ use async_trait::async_trait;
 use skep_control::Clock;
 use skep_swarm::core::volume_copies::labels::PAUSE;
 use skep_swarm::model::{CopyInstant, CopyItem, VolumeMarker};
+use skep_volume::Options;
 use skep_volume::backups::Part;
-use skep_volume::copies::{Commit, Copier};
-use skep_volume::{Options, receive};
+use skep_volume::copies::Commit;
+use skep_volume::worker::Copier;
 use tokio::sync::watch;
 
 use super::source::{Round, Source};
@@ -22,6 +23,7 @@ use crate::moves::fault::{Fault, ensure_whole};
 use crate::moves::link::{Described, Greeting, dial};
 use crate::moves::place::for_copy;
 use crate::moves::store::Store;
+use crate::volumes::process::TRANSFER;
 use crate::volumes::verify::verify;
 
 pub struct Rounds {
@@ -124,7 +126,7 @@ impl Source for Rounds {
                 )));
             }
             folders.push(in_place(|| for_copy(volume, &found.live))?);
-            greeting.bytes += skep_volume::measure(&found.live).await?.bytes;
+            greeting.bytes += TRANSFER.measure(found.live.clone()).await?.bytes;
             greeting.volumes.push(Described {
                 name: volume.clone(),
                 labels: found.labels,
@@ -139,7 +141,7 @@ impl Source for Rounds {
         if std::mem::take(&mut is_relayed) {
             line = dial(&self.view, &item.peer, port, &greeting, &mut is_relayed).await?;
         }
-        let copier = Copier::start(line, folders, Options::default()).await?;
+        let copier = TRANSFER.start_copier(line, folders, Options::default()).await?;
         Ok((
             Session {
                 copier,
@@ -189,7 +191,7 @@ pub async fn fetch(store: &Store, view: &View, instant: &CopyInstant, parts: &[P
             ..greeting(store, &item, volume)
         };
         let line = dial(view, &item.peer, item.port.unwrap_or(0), &greeting, &mut false).await?;
-        receive(line, folder, Options::default()).await?;
+        TRANSFER.receive(line, folder.clone(), Options::default()).await?;
     }
     Ok(())
 }

@@ -17,13 +17,14 @@ use skep_plumbing::{FileContext, FileError, disk, if_found};
 use skep_swarm::core::faults::{DISK_BYTES, DISK_PART};
 use skep_swarm::model::MoveItem;
 use skep_volume::Options;
-use skep_volume::copies::{Held, held, unpack};
+use skep_volume::copies::{Held, held};
 
 use crate::io::blocking::{blocking, in_place};
 use crate::moves::fault::Fault;
 use crate::moves::link::Greeting;
 use crate::moves::place::for_copy;
 use crate::moves::store::Store;
+use crate::volumes::process::TRANSFER;
 
 /// A copy that the managers have dropped while the agent was down stays for this long after its last change.
 const UNKNOWN: Duration = Duration::from_secs(24 * 3600);
@@ -117,7 +118,9 @@ impl Shelf {
             may_link: true,
             ..Options::default()
         };
-        Ok(unpack(&folder.join("copy"), i64::MAX, folders, options).await?)
+        Ok(TRANSFER
+            .unpack(folder.join("copy"), i64::MAX, folders, options)
+            .await?)
     }
 
     /// Removes the copies that the managers have `dropped`, and old ones that the managers of this `generation` once knew.

@@ -8,7 +8,8 @@ use futures_util::future::{select_all, try_join_all};
 use parking_lot::Mutex;
 use skep_swarm::core::folders::is_within;
 use skep_swarm::model::{MoveItem, MoveStatus};
-use skep_volume::{Options, Progress, Sender};
+use skep_volume::worker::Sender;
+use skep_volume::{Options, Progress};
 use tokio::sync::{mpsc, watch};
 
 use super::door::Door;
@@ -23,6 +24,7 @@ use crate::copies::shelf::Shelf;
 use crate::core::causes::chain;
 use crate::io::blocking::in_place;
 use crate::io::docker::own_image;
+use crate::volumes::process::TRANSFER;
 use crate::volumes::verify::verify;
 
 /// The longest time that a pull may make no progress.
@@ -97,7 +99,11 @@ impl Source for Host {
             let (progress, seen) = watch::channel(Progress::default());
             figures.volumes.push(seen);
             let folder = in_place(|| for_copy(volume, &place.live))?;
-            senders.push(Sender::start(line, &folder, Options::default(), progress).await?);
+            senders.push(
+                TRANSFER
+                    .start_sender(line, folder, Options::default(), progress)
+                    .await?,
+            );
         }
         *self.figures.lock() = figures;
         Ok(senders)
@@ -197,7 +203,7 @@ impl Target for Host {
         let folder = self.store.make_room(&self.item(), &volume, labels).await?;
         let folder = in_place(|| for_copy(&volume, &folder))?;
         let line = connection.welcome().await?;
-        Ok(skep_volume::receive(line, &folder, Options::default()).await?)
+        Ok(TRANSFER.receive(line, folder, Options::default()).await?)
     }
 
     async fn install(&self) -> Result<(), Fault> {

@@ -15,6 +15,7 @@ use super::place::{disk_of, exists, has_data, nearest};
 use super::store::{Found, KEPT_LABEL, Store};
 use crate::common::Common;
 use crate::io::blocking::in_place;
+use crate::volumes::process::TRANSFER;
 
 /// Volumes that are not measured within this time have no size. The manager waits 8 s for the answer.
 const MEASURING: Duration = Duration::from_secs(4);
@@ -87,7 +88,7 @@ async fn held(
         return Ok(None);
     }
     held.is_empty = !in_place(|| has_data(&found.live))?;
-    match timeout_at(deadline, skep_volume::measure(&found.live)).await {
+    match timeout_at(deadline, TRANSFER.measure(found.live)).await {
         Ok(Ok(size)) => {
             held.bytes = Some(size.bytes);
             let mount = size

@@ -19,7 +19,7 @@ use crate::core::index::{Difference, Id, Index};
 use crate::error::Error;
 
 /// What a target has. Times are nanoseconds since 1970, by the source's clock.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
 pub struct Held {
     /// The newest instant. It is 0 until the first copy is whole.
     #[prost(int64, tag = "1")]

@@ -146,7 +146,7 @@ pub enum Body {
 }
 
 /// With the changes so far, the target has the source's folders as they were at one instant.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct Commit {
     /// The instant by the source's clock, in nanoseconds since 1970.
     #[prost(int64, tag = "1")]

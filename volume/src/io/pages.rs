@@ -188,6 +188,7 @@ impl Tracer {
             .read(true)
             .custom_flags(nix::libc::O_NONBLOCK)
             .open(file("trace_pipe"))?;
+        instance.instances.unlock()?;
         // A new instance takes over the options of the host's tracer. Without the context, no process can forge a line by its name.
         for option in [
             "context-info",
@@ -317,12 +318,14 @@ impl Tracer {
 /// An instance of the kernel's tracer. It outlives a process that is killed, until the next process makes one.
 struct Instance {
     path: PathBuf,
-    _instances: File,
+    /// Locked until the pipe is open, so that no other process removes the instance as unused.
+    instances: File,
 }
 
 impl Instance {
     fn make() -> io::Result<Instance> {
         let instances = open_instances()?;
+        instances.lock()?;
         let folder = PathBuf::from(format!("/proc/self/fd/{}", instances.as_raw_fd()));
         for entry in fs::read_dir(&folder)? {
             let entry = entry?;
@@ -336,10 +339,7 @@ impl Instance {
             .unwrap_or_default()
             .as_nanos();
         let path = folder.join(format!("{PREFIX}{nanos}"));
-        fs::create_dir(&path).map(|()| Instance {
-            path,
-            _instances: instances,
-        })
+        fs::create_dir(&path).map(|()| Instance { path, instances })
     }
 }
 

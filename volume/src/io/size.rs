@@ -11,7 +11,7 @@ use super::scan::walk;
 use crate::error::Error;
 use crate::options::Options;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Size {
     /// The bytes on disk. Holes do not count, and a file with hard links counts once.
     pub bytes: u64,
@@ -43,12 +43,12 @@ impl Room {
 
 /// Measures a folder on the source. It reads no contents. Fails if the folder has too many files for a copy. Dropping the future stops
 /// the work.
-pub async fn measure(folder: &Path) -> Result<Size, Error> {
+pub async fn measure(folder: &Path, options: Options) -> Result<Size, Error> {
     let location = folder.to_path_buf();
     cancellable(move |go_on| {
         let folder = open_through_links(&location, "source")?;
         let (mut bytes, mut entries, mut linked) = (0u64, 0, HashSet::new());
-        let omitted = walk(&folder, Options::default().memory, |path, entry| {
+        let omitted = walk(&folder, options.memory, |path, entry| {
             go_on()?;
             entries += u64::from(!path.is_empty());
             if !entry.has_other_names() || linked.insert(entry.stamp.inode) {

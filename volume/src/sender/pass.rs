@@ -30,7 +30,7 @@ use crate::io::scan;
 use crate::options::Options;
 
 /// What a pass has done. Sizes are in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Pass {
     /// The size of the files that may have changed, and were read.
     pub read: u64,

@@ -11,7 +11,7 @@ use crate::io::pages::{Changes, Watch};
 
 /// Reading a smaller file completely takes only milliseconds.
 const LEAST_BYTES: u64 = 20 << 20;
-/// The sessions of a node share the kernel's filter.
+/// The sessions of a process share the kernel's filter.
 const MOST_FILES: usize = 120;
 
 #[derive(Default)]

@@ -46,7 +46,7 @@ pub struct Snapshot {
 }
 
 /// How far a copy is. Sizes are in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Progress {
     /// The number of the pass, from 1. It is 0 while the target lists what it has.
     pub pass: u32,

@@ -81,7 +81,14 @@ async fn holes_stay_holes_and_zeros_keep_their_room() {
                   tail -c 4 vast; md5sum zeros punched";
     let blocks = |folder| sh(folder, script);
     assert_eq!(blocks(&disk.source), blocks(&disk.target));
-    assert!(measure(&disk.source).await.unwrap().bytes.abs_diff(9 << 20) < 100_000);
+    assert!(
+        measure(&disk.source, skep_volume::Options::default())
+            .await
+            .unwrap()
+            .bytes
+            .abs_diff(9 << 20)
+            < 100_000
+    );
 }
 
 #[tokio::test]
@@ -109,7 +116,9 @@ async fn mounts_are_left_out_and_named() {
         mount_of(&disk.source).unwrap()
     );
     assert_eq!(mount_of(&disk.target), mount_of(&disk.source));
-    let size = measure(&disk.source).await.unwrap();
+    let size = measure(&disk.source, skep_volume::Options::default())
+        .await
+        .unwrap();
     assert_eq!(
         (size.entries, &size.mounts[..]),
         (1, &["\"bound\"".to_string()][..])

@@ -22,6 +22,22 @@ pub fn cpu_s(process: Process) -> Result<f64> {
     Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
+/// Like [`cpu_s`], but also counts the children that still run.
+pub fn cpu_with_children_s(process: Process) -> Result<f64> {
+    let mut total = cpu_s(process)?;
+    let parent = format!("PPid:\t{}\n", process.pid);
+    for entry in fs::read_dir("/proc")? {
+        // Any of these processes may exit meanwhile.
+        if let Ok(pid) = entry?.file_name().to_string_lossy().parse()
+            && let Ok(child) = Process::of(pid)
+            && read(child, "status").is_ok_and(|status| status.contains(&parent))
+        {
+            total += cpu_s(child).unwrap_or(0.0);
+        }
+    }
+    Ok(total)
+}
+
 /// One figure of smaps_rollup in KiB, such as `Pss` or `Rss`.
 pub fn memory_kib(process: Process, figure: &str) -> Result<f64> {
     let text = read(process, "smaps_rollup")?;

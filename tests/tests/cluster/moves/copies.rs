@@ -69,8 +69,8 @@ pub fn copies(site: &Site) -> Result<()> {
     result.and(skep(any, "volume copies --off --yes").map(drop))?;
     // A holder that is killed while its copy is dropped keeps that copy for a day.
     for node in site.nodes().iter().filter(|_| rounds == 0) {
-        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]rden' /proc/[0-9]*/cmdline || true";
-        wait::every(PAUSE, "the end of copies and wardens", PATIENCE, || {
+        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]rden\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
+        wait::every(PAUSE, "the end of copies and child processes", PATIENCE, || {
             let left = node.exec(&["sh", "-c", look])?.ok()?;
             ensure!(left.is_empty(), "{}: {left}", node.name());
             Ok(Some(()))
@@ -83,6 +83,7 @@ fn go_back(site: &Site) -> Result<()> {
     let home = site.home()?;
     label(home, "--label-add=skep.volume.failover=20s")?;
     let (kept, row, holder) = wait_for_copy(site, home)?;
+    crash_worker(holder)?;
     let listed = skep(holder, "volume ls")?;
     ensure!(
         listed.matches(&format!(" ago on {}", holder.name())).count() == DATABASES.len(),
@@ -106,6 +107,16 @@ fn go_back(site: &Site) -> Result<()> {
         "the restore took a later instant: {first:?}, {later:?}"
     );
     site.check_leftovers(home)
+}
+
+/// Checks the limits of the node's transfer worker, and aborts it as a failed allocation would.
+fn crash_worker(node: &Node) -> Result<()> {
+    // The node has its own PID namespace.
+    let script = "cd $(dirname $(grep -las 'volume.tr[a]nsfer' /proc/[0-9]*/cmdline | tail -n 1))
+        grep 'Max data size *[0-9]' limits
+        grep -x 500 oom_score_adj
+        kill -ABRT ${PWD##*/}";
+    node.exec(&["sh", "-ec", script])?.ok().map(drop)
 }
 
 /// All nodes share the list of confirmed commits, so a second writer would show there.

@@ -43,11 +43,11 @@ fn next_instant(manager: &Node, since: f64) -> Result<(f64, f64)> {
     Ok(found?.0)
 }
 
-/// The share of a core that the node's agent and its ended children take in this time.
+/// The share of a core that the node's agent and its children take in this time.
 fn load(node: &Node, time: Duration) -> Result<f64> {
-    let before = usage::cpu_s(node.agent()?)?;
+    let before = usage::cpu_with_children_s(node.agent()?)?;
     std::thread::sleep(time);
-    Ok((usage::cpu_s(node.agent()?)? - before) / time.as_secs_f64())
+    Ok((usage::cpu_with_children_s(node.agent()?)? - before) / time.as_secs_f64())
 }
 
 fn sent_bytes(source: &Node) -> Result<u64> {

@@ -1,0 +1,183 @@
+//! This crate's transfer functions, each executed by a worker of its own.
+
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite, empty};
+use tokio::process::Command;
+use tokio::sync::watch;
+
+use super::process::Process;
+use super::protocol::{CopierRequest, Request, SenderRequest};
+use crate::copies::{Commit, Held};
+use crate::{Error, Options, Pass, Progress, Size};
+
+/// A folder whose list fits into this many bytes, about 2,000 files, is measured without a worker.
+const SMALL_FOLDER_MEMORY: u64 = 2 << 20;
+
+pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for T {}
+
+/// Returns the command for a program that calls [`serve_transfer`](super::serve_transfer).
+#[derive(Clone, Copy)]
+pub struct Launcher(pub fn() -> Command);
+
+impl Launcher {
+    fn spawn(self, stream: impl Stream) -> Result<Process, Error> {
+        Process::spawn(self.0(), stream)
+    }
+
+    async fn run<T: DeserializeOwned>(
+        self,
+        stream: impl Stream,
+        request: Request,
+        options: Options,
+    ) -> Result<T, Error> {
+        self.spawn(stream)?.call((request, options), |()| {}).await
+    }
+
+    /// See [`crate::measure`].
+    pub async fn measure(self, folder: PathBuf) -> Result<Size, Error> {
+        let options = Options::default();
+        let small = Options {
+            memory: SMALL_FOLDER_MEMORY,
+            ..options
+        };
+        match crate::measure(&folder, small).await {
+            Err(Error::TooLarge { .. }) => self.run(empty(), Request::Measure { folder }, options).await,
+            result => result,
+        }
+    }
+
+    /// See [`crate::receive`].
+    pub async fn receive(self, stream: impl Stream, folder: PathBuf, options: Options) -> Result<(), Error> {
+        self.run(stream, Request::Receive { folder }, options).await
+    }
+
+    /// See [`crate::copies::hold`].
+    pub async fn hold(
+        self,
+        stream: impl Stream,
+        location: PathBuf,
+        folders: usize,
+        options: Options,
+        held: &watch::Sender<Held>,
+    ) -> Result<(), Error> {
+        let request = (Request::Hold { location, folders }, options);
+        self.spawn(stream)?
+            .call(request, |new| held.send_modify(|old| *old = new))
+            .await
+    }
+
+    /// See [`crate::copies::send_back`].
+    pub async fn send_back(
+        self,
+        stream: impl Stream,
+        location: PathBuf,
+        number: usize,
+        at: i64,
+        options: Options,
+    ) -> Result<(), Error> {
+        self.run(stream, Request::SendBack { location, number, at }, options)
+            .await
+    }
+
+    /// See [`crate::copies::unpack`].
+    pub async fn unpack(
+        self,
+        location: PathBuf,
+        at: i64,
+        folders: Vec<PathBuf>,
+        options: Options,
+    ) -> Result<(), Error> {
+        self.run(
+            empty(),
+            Request::Unpack {
+                location,
+                at,
+                folders,
+            },
+            options,
+        )
+        .await
+    }
+
+    /// See [`crate::Sender::start`].
+    pub async fn start_sender(
+        self,
+        stream: impl Stream,
+        folder: PathBuf,
+        options: Options,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Sender, Error> {
+        let mut process = self.spawn(stream)?;
+        let () = process.call((Request::Send { folder }, options), |()| {}).await?;
+        Ok(Sender { process, progress })
+    }
+
+    /// See [`crate::copies::Copier::start`].
+    pub async fn start_copier(
+        self,
+        stream: impl Stream,
+        folders: Vec<PathBuf>,
+        options: Options,
+    ) -> Result<Copier, Error> {
+        let mut process = self.spawn(stream)?;
+        let () = process
+            .call((Request::Copy { folders }, options), |()| {})
+            .await?;
+        Ok(Copier(process))
+    }
+}
+
+/// A [`crate::Sender`] in a worker, with the same methods and rules.
+pub struct Sender {
+    process: Process,
+    progress: watch::Sender<Progress>,
+}
+
+impl Sender {
+    async fn call(&mut self, request: SenderRequest) -> Result<Pass, Error> {
+        self.process
+            .call(request, |new| self.progress.send_modify(|old| *old = new))
+            .await
+    }
+
+    pub async fn pass(&mut self) -> Result<Pass, Error> {
+        self.call(SenderRequest::Pass).await
+    }
+
+    pub async fn catch_up(&mut self) -> Result<Pass, Error> {
+        self.call(SenderRequest::CatchUp).await
+    }
+
+    pub async fn finish(mut self) -> Result<Pass, Error> {
+        self.call(SenderRequest::Finish).await
+    }
+
+    pub async fn broken(&mut self) -> Error {
+        self.process.broken().await
+    }
+}
+
+/// A [`crate::copies::Copier`] in a worker, with the same methods and rules.
+pub struct Copier(Process);
+
+impl Copier {
+    pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
+        self.0.call(CopierRequest::CatchUp, |()| {}).await
+    }
+
+    pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
+        self.0.call(CopierRequest::Capture, |()| {}).await
+    }
+
+    pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
+        self.0.call(CopierRequest::EndRound(commit), |()| {}).await
+    }
+
+    pub async fn broken(&mut self) -> Error {
+        self.0.broken().await
+    }
+}

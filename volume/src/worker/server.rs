@@ -1,0 +1,89 @@
+//! Executes the requests of `client.rs` in a worker.
+
+use std::io;
+
+use tokio::sync::watch;
+
+use super::channel::{Channel, inherited_socket, serve};
+use super::protocol::{CopierRequest, Request, SenderRequest};
+use crate::copies::{Copier, Held, hold, send_back, unpack};
+use crate::{Error, Progress, Sender, measure, receive};
+
+/// The main function of the program that a [`Launcher`](super::Launcher) starts.
+///
+/// # Errors
+/// See [`serve`].
+pub async fn serve_transfer() -> io::Result<()> {
+    serve(handle).await
+}
+
+async fn handle(channel: &mut Channel) -> Result<(), Error> {
+    let stream = inherited_socket(io::stdout()).map_err(Error::worker)?;
+    let (request, options) = channel.request().await?;
+    match request {
+        Request::Measure { folder } => return channel.respond(measure(&folder, options).await?).await,
+        Request::Receive { folder } => receive(stream, &folder, options).await?,
+        Request::SendBack { location, number, at } => {
+            send_back(stream, &location, number, at, options).await?
+        }
+        Request::Unpack {
+            location,
+            at,
+            folders,
+        } => unpack(&location, at, folders, options).await?,
+        Request::Hold { location, folders } => {
+            let (held, mut progress) = watch::channel(Held::default());
+            let work = async { Err(hold(stream, &location, folders, options, held).await) };
+            return channel.with_progress(&mut progress, work).await;
+        }
+        Request::Send { folder } => {
+            let (report, progress) = watch::channel(Progress::default());
+            let sender = Sender::start(stream, &folder, options, report).await?;
+            return serve_sender(channel, sender, progress).await;
+        }
+        Request::Copy { folders } => {
+            return serve_copier(channel, Copier::start(stream, folders, options).await?).await;
+        }
+    }
+    channel.respond(()).await
+}
+
+async fn serve_sender(
+    channel: &mut Channel,
+    mut sender: Sender,
+    mut progress: watch::Receiver<Progress>,
+) -> Result<(), Error> {
+    channel.respond(()).await?;
+    loop {
+        let request = tokio::select! {
+            request = channel.request() => request?,
+            error = sender.broken() => return Err(error),
+        };
+        let pass = match request {
+            SenderRequest::Pass => channel.with_progress(&mut progress, sender.pass()).await?,
+            SenderRequest::CatchUp => channel.with_progress(&mut progress, sender.catch_up()).await?,
+            SenderRequest::Finish => break,
+        };
+        channel.respond(pass).await?;
+    }
+    let pass = channel.with_progress(&mut progress, sender.finish()).await?;
+    channel.respond(pass).await
+}
+
+async fn serve_copier(channel: &mut Channel, mut copier: Copier) -> Result<(), Error> {
+    channel.respond(()).await?;
+    loop {
+        let request = tokio::select! {
+            request = channel.request() => request?,
+            error = copier.broken() => return Err(error),
+        };
+        match request {
+            CopierRequest::CatchUp => channel.respond(copier.catch_up().await?).await?,
+            CopierRequest::Capture => channel.respond(copier.capture().await?).await?,
+            CopierRequest::EndRound(commit) => {
+                copier.end_round(commit).await?;
+                channel.respond(()).await?;
+            }
+        }
+    }
+}
