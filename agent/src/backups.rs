@@ -25,11 +25,13 @@ use std::time::Duration;
 use skep_control::{Clock, Manager};
 use skep_swarm::core::volume_backups::due;
 use skep_swarm::model::id::object_id;
-use skep_swarm::model::{ReportVolumeJob, VolumeJobKind, VolumeJobPhase, Word};
+use skep_swarm::model::{Items, ReportVolumeJob, VolumeJobItem, VolumeJobKind, VolumeJobPhase, Word};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::common::{Common, View};
 use crate::core::causes::chain;
+use crate::core::desired::Desired;
 use crate::leading::leading;
 use crate::moves::fault::Fault;
 use crate::moves::report;
@@ -49,7 +51,12 @@ const MOST_CHARACTERS: usize = 1500;
 pub async fn run(common: Common, view: View) {
     let start_due = |manager| start_due(manager, common.clock.clone());
     let leading = leading(&view.node_id, view.manager.subscribe(), start_due);
-    tokio::join!(leading, carry_out_all(&common, &view));
+    let store = Store::new(&common);
+    let start = |item| carry_out(Job::new(&common, &view, item));
+    tokio::join!(
+        leading,
+        reconcile(view.desired.subscribe(), start, |items| sweep(&store, items))
+    );
 }
 
 async fn start_due(manager: Arc<Manager>, clock: Clock) {
@@ -65,19 +72,24 @@ async fn start_due(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-async fn carry_out_all(common: &Common, view: &View) {
-    let (mut desired, mut has_leftovers) = (view.desired.subscribe(), true);
+/// Runs `start` for each job. Runs `sweep` at first and after each job, until it succeeds.
+async fn reconcile<J, S>(
+    mut desired: watch::Receiver<Desired>,
+    start: impl Fn(watch::Receiver<VolumeJobItem>) -> J,
+    sweep: impl Fn(Arc<Items>) -> S,
+) where
+    J: Future<Output = ()> + Send + 'static,
+    S: Future<Output = Result<(), Fault>>,
+{
+    let mut has_leftovers = true;
     let mut jobs = Parts::default();
     loop {
         let now = desired.borrow_and_update().clone();
         // The items from the ledger may show jobs that are long over, so only the managers' items count.
         if now.complete {
-            let items = &now.items.volume_jobs;
-            has_leftovers |= !jobs
-                .follow(items, |item| carry_out(Job::new(common, view, item)))
-                .is_empty();
+            has_leftovers |= !jobs.follow(&now.items.volume_jobs, &start).is_empty();
             if has_leftovers {
-                let swept = sweep(&Store::new(common), |id| items.contains_key(id)).await;
+                let swept = sweep(now.items).await;
                 let warn = |fault: &Fault| {
                     tracing::warn!(error = fault.text, "cannot clean up after a job on volumes")
                 };
@@ -91,9 +103,9 @@ async fn carry_out_all(common: &Common, view: &View) {
     }
 }
 
-async fn sweep(store: &Store, is_open: impl Fn(&str) -> bool) -> Result<(), Fault> {
+async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), Fault> {
     for id in Scratch::job_ids(&store.state_dir)? {
-        if !is_open(&id) {
+        if !items.volume_jobs.contains_key(&id) {
             store.engine.remove(&trial::container_name(&id)).await?;
             Scratch::of_job(&store.state_dir, &id).clear().await?;
         }
@@ -143,4 +155,38 @@ async fn prune(job: &Job) -> Result<String, Fault> {
             None => "the swarm's key may not delete, so all backups stay".to_string(),
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volumes::timeline::{Timeline, assign};
+
+    #[tokio::test(start_paused = true)]
+    async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {
+        let log = Timeline::new();
+        let mut cached = Desired::default();
+        Arc::make_mut(&mut cached.items)
+            .volume_jobs
+            .insert("job".into(), VolumeJobItem::default());
+        let desired = watch::Sender::new(cached);
+        let sweep = |items: Arc<Items>| {
+            log.record(format!("sweep except {}", items.volume_jobs.len()));
+            std::future::ready(log.fail_during(50..65))
+        };
+        let script = async {
+            log.at(25).await;
+            assign(&desired, |_| {});
+            log.at(50).await;
+            assign(&desired, |items| items.volume_jobs.clear());
+            log.at(600).await;
+        };
+        let events = log
+            .run(reconcile(desired.subscribe(), |_| log.task("job"), sweep), script)
+            .await;
+        assert_eq!(
+            events,
+            "25 start job, 25 sweep except 1, 50 sweep except 0, 50 stop job, 60 sweep except 0, 70 sweep except 0"
+        );
+    }
 }

@@ -18,14 +18,16 @@ use std::time::Duration;
 use skep_control::{Clock, Manager};
 use skep_swarm::core::volume_copies::plan::plan;
 use skep_swarm::model::id::object_id;
-use skep_swarm::model::{Change, CopyItem, CopyStatus, ReportCopy};
+use skep_swarm::model::{Change, CopyItem, CopyStatus, Items, ReportCopy};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{Common, View};
 use crate::core::causes::chain;
+use crate::core::desired::Desired;
 use crate::leading::leading;
 use crate::moves::door::Door;
+use crate::moves::fault::Fault;
 use crate::moves::report;
 use crate::moves::store::Store;
 use crate::parts::Parts;
@@ -43,7 +45,27 @@ const MOST_CHARACTERS: usize = 1000;
 pub async fn run(common: Common, view: View, door: Door) {
     let decide = |manager| decide(manager, common.clock.clone());
     let leading = leading(&view.node_id, view.manager.subscribe(), decide);
-    tokio::join!(leading, take_all_parts(&common, &view, &door));
+    let shelf = &Shelf::new(Store::new(&common), view.cluster_id.clone());
+    let start = |generation, item| {
+        take_part(
+            common.clone(),
+            view.clone(),
+            door.clone(),
+            shelf.clone(),
+            generation,
+            item,
+        )
+    };
+    let sweep = |items: Arc<Items>, dropped| async move {
+        shelf
+            .sweep(
+                |id| items.copies.contains_key(id),
+                &dropped,
+                generation_of(&items),
+            )
+            .await
+    };
+    tokio::join!(leading, reconcile(view.desired.subscribe(), start, sweep));
 }
 
 async fn decide(manager: Arc<Manager>, clock: Clock) {
@@ -60,26 +82,30 @@ async fn decide(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-async fn take_all_parts(common: &Common, view: &View, door: &Door) {
-    let shelf = Shelf::new(Store::new(common), view.cluster_id.clone());
-    let (mut desired, mut parts, mut dropped) = (view.desired.subscribe(), Parts::default(), BTreeSet::new());
-    let (mut sweep_at, mut generation) = (Instant::now() + SWEEP, None);
+fn generation_of(items: &Items) -> u64 {
+    items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
+}
+
+/// Runs `start` for each copy, with the swarm's generation. Runs `sweep` regularly, and with the ids of the
+/// copies that the managers have dropped.
+async fn reconcile<C, S>(
+    mut desired: watch::Receiver<Desired>,
+    start: impl Fn(u64, watch::Receiver<CopyItem>) -> C,
+    sweep: impl Fn(Arc<Items>, BTreeSet<String>) -> S,
+) where
+    C: Future<Output = ()> + Send + 'static,
+    S: Future<Output = Result<(), Fault>>,
+{
+    let mut parts = Parts::default();
+    let mut dropped = BTreeSet::new();
+    let mut sweep_at = Instant::now() + SWEEP;
+    let mut generation = None;
     loop {
         let now = desired.borrow_and_update().clone();
         // The items from the ledger may name a copy that has taken over long ago, so only the managers' items count.
         if now.complete {
-            let new = now.items.swarm.as_ref().map_or(0, |swarm| swarm.generation);
-            let start = |item| {
-                take_part(
-                    common.clone(),
-                    view.clone(),
-                    door.clone(),
-                    shelf.clone(),
-                    new,
-                    item,
-                )
-            };
-            let gone = parts.follow(&now.items.copies, start);
+            let new = generation_of(&now.items);
+            let gone = parts.follow(&now.items.copies, |item| start(new, item));
             // Managers that were restored from a backup have not dropped the copies that they lack.
             let gone = if generation.replace(new) == Some(new) {
                 gone
@@ -89,10 +115,7 @@ async fn take_all_parts(common: &Common, view: &View, door: &Door) {
             if !gone.is_empty() || sweep_at <= Instant::now() {
                 dropped.extend(gone);
                 sweep_at = Instant::now() + SWEEP;
-                match shelf
-                    .sweep(|id| now.items.copies.contains_key(id), &dropped, new)
-                    .await
-                {
+                match sweep(now.items.clone(), dropped.clone()).await {
                     Ok(()) => dropped.clear(),
                     Err(fault) => {
                         tracing::warn!(error = fault.text, "cannot remove an old copy of volumes");
@@ -143,4 +166,49 @@ async fn take_part(
         view.client.report_copy(ReportCopy { id, node_id, status })
     };
     tokio::join!(work, report(status.subscribe(), send));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volumes::timeline::{Timeline, assign};
+
+    /// The node's only copy disappears at second 10, in this generation of the swarm. Sweeps fail until second 20.
+    async fn play(generation: u64) -> String {
+        let log = Timeline::new();
+        let desired = watch::Sender::default();
+        let sweep = |_, dropped| {
+            log.record(format!("sweep {dropped:?}").replace('"', ""));
+            std::future::ready(log.fail_during(0..20))
+        };
+        let script = async {
+            assign(&desired, |items| {
+                drop(items.copies.insert("a".into(), CopyItem::default()))
+            });
+            log.at(10).await;
+            assign(&desired, |items| {
+                items.copies.clear();
+                items.swarm.get_or_insert_default().generation = generation;
+            });
+            log.at(4000).await;
+        };
+        log.run(
+            reconcile(desired.subscribe(), |_, _| log.task("a"), sweep),
+            script,
+        )
+        .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_removal_of_a_dropped_copy_is_retried() {
+        assert_eq!(
+            play(0).await,
+            "0 start a, 10 sweep {a}, 10 stop a, 40 sweep {a}, 3640 sweep {}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_that_a_restored_swarm_lacks_is_not_dropped() {
+        assert_eq!(play(1).await, "0 start a, 10 stop a, 3600 sweep {}");
+    }
 }

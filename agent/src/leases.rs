@@ -7,17 +7,18 @@
 
 mod core;
 mod orders;
+mod supervisor;
 pub mod warden;
 mod witnessing;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
+use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_plumbing::FileContext;
 use skep_swarm::model::{LeaseItem, ReportLease};
 use tokio::process::Child;
-use tokio::time::sleep;
 
 use crate::common::{Common, View};
 use crate::core::causes::chain;
@@ -28,55 +29,49 @@ use crate::moves::store::Store;
 use crate::volumes::process::own_command;
 use orders::{Files, Order, Orders};
 
-/// How often the agent looks after the warden, while there is a lease.
-const LOOK: Duration = Duration::from_secs(1);
-
 /// Runs while the node is in a swarm.
 pub async fn run(common: Common, view: View) {
     let votes = witnessing::Votes::new(&common.state_dir);
-    tokio::join!(keep_warden(&common, &view), witnessing::run(&view, votes));
+    let host = Node {
+        files: Files::new(&common.state_dir, &common.run_dir()),
+        common: &common,
+        view: &view,
+        child: Mutex::default(),
+    };
+    tokio::join!(
+        supervisor::run(&host, view.desired.subscribe()),
+        witnessing::run(&view, votes)
+    );
 }
 
-async fn keep_warden(common: &Common, view: &View) {
-    let files = Files::new(&common.state_dir, &common.run_dir());
-    let (mut desired, mut child, mut last_error) = (view.desired.subscribe(), None, String::new());
-    let mut known: Option<Orders> = None;
-    loop {
-        let now = desired.borrow_and_update().clone();
-        let updated = update_orders(common, &files, &now, &mut known).await;
-        let has_leases = known.as_ref().is_some_and(|orders| !orders.leases.is_empty());
-        let is_waiting = now.items.leases.values().any(|item| !item.is_witness());
-        let kept = match has_leases {
-            true => start_warden(common, &files, &mut child).and(report(view, &files, &now).await),
-            false => Ok(()),
-        };
-        let error = updated
-            .and(kept)
-            .err()
-            .map(|fault| fault.text)
-            .unwrap_or_default();
-        if !error.is_empty() && error != last_error {
-            tracing::warn!(error, "cannot look after the leases of volumes");
-        }
-        last_error = error;
-        tokio::select! {
-            changed = desired.changed() => if changed.is_err() { return },
-            () = sleep(LOOK), if has_leases || is_waiting || !last_error.is_empty() => {}
-        }
+struct Node<'a> {
+    common: &'a Common,
+    view: &'a View,
+    files: Files,
+    child: Mutex<Option<Child>>,
+}
+
+#[async_trait]
+impl supervisor::Host for Node<'_> {
+    fn load(&self) -> Result<Orders, Fault> {
+        Ok(in_place(|| self.files.orders())?)
+    }
+
+    async fn update(&self, now: &Desired, orders: &mut Orders) -> Result<(), Fault> {
+        update_orders(self.common, &self.files, now, orders).await
+    }
+
+    fn ensure_running(&self) -> Result<(), Fault> {
+        start_warden(self.common, &self.files, &mut self.child.lock())
+    }
+
+    async fn report(&self, now: &Desired) -> Result<(), Fault> {
+        report(self.view, &self.files, now).await
     }
 }
 
 /// Until the managers have been heard, the orders on disk stay as they are.
-async fn update_orders(
-    common: &Common,
-    files: &Files,
-    now: &Desired,
-    known: &mut Option<Orders>,
-) -> Result<(), Fault> {
-    let old = match known {
-        Some(known) => known,
-        None => known.insert(in_place(|| files.orders())?),
-    };
+async fn update_orders(common: &Common, files: &Files, now: &Desired, old: &mut Orders) -> Result<(), Fault> {
     let mut new = Orders {
         leases: old.leases.clone(),
         ..Orders::of_this_version(common.engine.socket())
@@ -156,11 +151,13 @@ async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), Fault> 
                 silence: 0,
                 is_starving,
             };
-            view.client
-                .report_lease(report)
-                .await
-                .map_err(|error| Fault::transient(chain(&error)))?;
+            send_report(view, report).await?;
         }
     }
     Ok(())
+}
+
+async fn send_report(view: &View, report: ReportLease) -> Result<(), Fault> {
+    let result = view.client.report_lease(report).await;
+    result.map_err(|error| Fault::transient(chain(&error)))
 }

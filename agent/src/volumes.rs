@@ -204,3 +204,5 @@ impl Host for Node {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+pub mod timeline;

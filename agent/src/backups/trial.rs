@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::job::Job;
 use super::order::Work;
 use crate::io::blocking::in_place;
+use crate::io::docker::EngineError;
 use crate::io::docker::backups::service_of;
 use crate::io::docker::create::Creation;
 use crate::moves::fault::Fault;
@@ -79,7 +80,7 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
             })
             .await?;
         engine.start(&name).await?;
-        let verdict = watch(job, &name).await?;
+        let verdict = watch(|| engine.inspect(&name)).await?;
         let log = engine
             .last_lines(&name)
             .await
@@ -94,10 +95,13 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
 }
 
 /// Says what the container did. The inner error means that the test has failed.
-async fn watch(job: &Job, name: &str) -> Result<Result<String, String>, Fault> {
+async fn watch<F>(inspect: impl Fn() -> F) -> Result<Result<String, String>, Fault>
+where
+    F: Future<Output = Result<ContainerInspectResponse, EngineError>>,
+{
     let began = Instant::now();
     loop {
-        let state = job.store.engine.inspect(name).await?.state.unwrap_or_default();
+        let state = inspect().await?.state.unwrap_or_default();
         match state.health.and_then(|health| health.status) {
             _ if state.running != Some(true) => {
                 return Ok(Err(format!(
@@ -221,6 +225,26 @@ fn replaced(mount: Mount, parts: &[Part]) -> Result<Option<Mount>, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Whether a container passes that runs for `lifetime_s`, and after how many seconds that is decided.
+    async fn verdict(health: &str, lifetime_s: u64) -> (bool, u64) {
+        let start = Instant::now();
+        let inspect = || async {
+            let is_running = start.elapsed().as_secs() < lifetime_s;
+            let json = serde_json::json!({"State": {"Running": is_running, "Health": {"Status": health}}});
+            Ok(serde_json::from_value(json).unwrap())
+        };
+        (watch(inspect).await.unwrap().is_ok(), start.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_must_become_healthy_or_keep_running() {
+        assert_eq!(verdict("healthy", 5).await, (true, 0));
+        assert_eq!(verdict("unhealthy", 5).await, (false, 0));
+        assert_eq!(verdict("starting", 3600).await, (false, 900));
+        assert_eq!(verdict("none", 3600).await, (true, 10));
+        assert_eq!(verdict("none", 9).await, (false, 9));
+    }
 
     #[test]
     fn a_test_can_write_to_nothing_of_the_host_or_the_task() {

@@ -1,11 +1,12 @@
 //! The holder's part in a copy: serves the source's connections, one at a time, and tells the managers what it has.
 
+use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::OptionFuture;
 use skep_swarm::model::{CopyItem, CopyStatus};
 use skep_volume::copies::Held;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::shelf::Shelf;
@@ -41,27 +42,38 @@ pub async fn run(
         }
         sleep(PATIENCE / 10).await;
     };
-    let (port, mut connections) = door.open(id.clone()).await;
-    let serving = async {
-        let mut session: Option<BoxFuture<Result<(), Fault>>> = None;
-        loop {
-            tokio::select! {
-                // The source has given up an earlier connection that still looks open here.
-                Some(arrival) = connections.recv() => {
-                    let item = item.borrow().clone();
-                    session = (!item.is_paused).then(|| Box::pin(serve(shelf, item, generation, arrival, &held)) as _);
-                }
-                () = until(&item, |item| item.is_paused), if session.is_some() => session = None,
-                Some(ended) = OptionFuture::from(session.as_mut()) => {
-                    session = None;
-                    // The source reports a broken connection itself.
-                    ended.err().filter(|fault| !fault.is_transient).map(note);
-                }
-                else => return,
+    let (port, connections) = door.open(id.clone()).await;
+    let session = |arrival| serve(shelf, item.borrow().clone(), generation, arrival, &held);
+    tokio::join!(
+        accept(connections, &item, session, note),
+        tell(held.subscribe(), port, status)
+    );
+}
+
+/// Serves the newest connection, unless the copy is paused.
+async fn accept<C, F: Future<Output = Result<(), Fault>>>(
+    mut connections: mpsc::Receiver<C>,
+    item: &watch::Receiver<CopyItem>,
+    serve: impl Fn(C) -> F,
+    report: impl Fn(Fault),
+) {
+    let mut session: Option<Pin<Box<F>>> = None;
+    loop {
+        tokio::select! {
+            // The source has given up an earlier connection that still looks open here.
+            Some(connection) = connections.recv() => {
+                let is_paused = item.borrow().is_paused;
+                session = (!is_paused).then(|| Box::pin(serve(connection)));
             }
+            () = until(item, |item| item.is_paused), if session.is_some() => session = None,
+            Some(ended) = OptionFuture::from(session.as_mut()) => {
+                session = None;
+                // The source reports a broken connection itself.
+                ended.err().filter(|fault| !fault.is_transient).map(&report);
+            }
+            else => return,
         }
-    };
-    tokio::join!(serving, tell(held.subscribe(), port, status));
+    }
 }
 
 async fn serve(
@@ -119,5 +131,67 @@ async fn tell(mut held: watch::Receiver<Held>, port: u16, status: &watch::Sender
         if held.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volumes::timeline::Timeline;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_newer_connection_or_a_pause_ends_the_session() {
+        let log = &Timeline::new();
+        let item = watch::Sender::new(CopyItem::default());
+        let (source, connections) = mpsc::channel(1);
+        let serve = |name| async move {
+            match name {
+                "full" => Err(Fault::lasting(name)),
+                "reset" => Err(Fault::transient(name)),
+                _ => log.task(name).await,
+            }
+        };
+        let script = async {
+            for (second, name) in (1..).zip(["full", "reset", "a", "b"]) {
+                source.send(name).await.unwrap();
+                log.at(second).await;
+            }
+            item.send_modify(|item| item.is_paused = true);
+            log.at(10).await;
+            source.send("c").await.unwrap();
+            log.at(20).await;
+        };
+        let events = log
+            .run(
+                accept(connections, &item.subscribe(), serve, |fault| {
+                    log.record(fault.text)
+                }),
+                script,
+            )
+            .await;
+        assert_eq!(events, "0 full, 2 start a, 3 stop a, 3 start b, 4 stop b");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_throttled_and_only_progress_clears_an_error() {
+        let log = Timeline::new();
+        let held = watch::Sender::new(Held::default());
+        let status = watch::Sender::new(CopyStatus::default());
+        let script = async {
+            log.at(1).await;
+            held.send_modify(|held| held.bytes = 5);
+            sleep(PROGRESS / 4).await;
+            assert_eq!(status.borrow().bytes, 0);
+            log.at(5).await;
+            assert_eq!(status.borrow().bytes, 5);
+            status.send_modify(|status| status.error = "full".into());
+            held.send_modify(|_| {});
+            log.at(10).await;
+            assert_eq!(status.borrow().error, "full");
+            held.send_modify(|held| held.at = 1);
+            log.at(11).await;
+            assert_eq!(status.borrow().error, "");
+        };
+        assert_eq!(log.run(tell(held.subscribe(), 1, &status), script).await, "");
     }
 }

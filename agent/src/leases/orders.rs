@@ -30,7 +30,7 @@ impl Orders {
     }
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Order {
     pub item: LeaseItem,
     /// The tasks that may write to these folders need the lease.

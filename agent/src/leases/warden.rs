@@ -3,33 +3,33 @@
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
 
+mod host;
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
-use nix::time::{ClockId, clock_gettime};
 use skep_swarm::core::volume_copies::lease::key_for;
-use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::core::message::{LONGEST, Message, PORT};
+use super::core::message::{LONGEST, Message};
 use super::core::tenancy::{Tenancy, Verdict};
-use super::orders::{Epochs, Files, Notes, Order, Orders};
+use super::orders::{Epochs, Files, Notes, Orders};
 use crate::backups::freeze;
 use crate::io::blocking::blocking;
-use crate::io::docker::Engine;
-use crate::io::docker::backups::service_of;
+use host::{Host, System};
 
 /// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after about this time.
 const TICK: Duration = Duration::from_millis(400);
 /// How often the Engine is asked for the containers while the renewals succeed. When they stop, it is asked at each tick.
 const SEARCH: Duration = Duration::from_secs(5);
 
-struct Warden {
+struct Warden<'a, H> {
+    host: &'a H,
     files: Files,
     /// See [`Message::run`].
     run: u64,
@@ -39,21 +39,21 @@ struct Warden {
     switches: RefCell<BTreeMap<String, Vec<PathBuf>>>,
 }
 
-/// This clock also counts the time for which the machine was suspended.
-fn now() -> anyhow::Result<Duration> {
-    Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)
-        .context("read the clock")?
-        .into())
-}
-
 /// # Errors
 /// The warden cannot begin. What an earlier warden has frozen stays frozen, and the agent starts another warden.
 pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let files = Files::new(state_dir, run_dir);
     let Some(_lock) = files.lock()? else { return Ok(()) };
-    let (orders, armed, notes) = (files.orders()?, files.armed()?, files.notes()?);
-    let engine = Engine::new(orders.engine_socket.clone());
+    let host = System::new(files.orders()?.engine_socket).await?;
+    run_on(&host, files).await
+}
+
+async fn run_on(host: &impl Host, files: Files) -> anyhow::Result<()> {
+    let orders = files.orders()?;
+    let armed = files.armed()?;
+    let notes = files.notes()?;
     let warden = Warden {
+        host,
         files,
         run: rand::random(),
         orders: RefCell::default(),
@@ -64,11 +64,11 @@ pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     tokio::select! {
         ended = warden.enforce(notes) => ended,
         () = warden.keep_files(armed) => Ok(()),
-        ended = warden.search(&engine) => ended,
+        ended = warden.search() => ended,
     }
 }
 
-impl Warden {
+impl<H: Host> Warden<'_, H> {
     fn follow(&self, orders: Orders, armed: &Epochs) {
         let mut tenancies = self.tenancies.borrow_mut();
         tenancies.retain(|id, _| orders.leases.contains_key(id));
@@ -106,10 +106,10 @@ impl Warden {
         }
     }
 
-    async fn search(&self, engine: &Engine) -> anyhow::Result<()> {
+    async fn search(&self) -> anyhow::Result<()> {
         let mut searched: Option<(Instant, Orders)> = None;
         loop {
-            let (orders, now) = (self.orders.borrow().clone(), now()?);
+            let (orders, now) = (self.orders.borrow().clone(), self.host.now()?);
             let is_well = |tenancy: &Tenancy| {
                 let is_renewed = tenancy.renewed_at().is_some_and(|at| now < at + 5 * TICK);
                 tenancy.verdict(now) == Verdict::Run && (is_renewed || tenancy.armed().is_none())
@@ -122,7 +122,7 @@ impl Warden {
                     .borrow_mut()
                     .retain(|id, _| orders.leases.contains_key(id));
                 for (id, order) in &orders.leases {
-                    match find_switches(engine, order).await {
+                    match self.host.find_switches(order).await {
                         Ok(found) => drop(self.switches.borrow_mut().insert(id.clone(), found)),
                         Err(error) if !is_fresh => complain(&error),
                         Err(_) => {}
@@ -141,41 +141,30 @@ impl Warden {
 
     /// Ends when no lease is left.
     async fn enforce(&self, mut notes: Notes) -> anyhow::Result<()> {
-        let socket = match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await {
-            Ok(socket) => socket,
-            Err(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
-                .await
-                .context("open a UDP socket")?,
-        };
         let (mut ticks, mut packet) = (interval(TICK), [0; LONGEST]);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = ticks.tick() => self.renew(&socket)?,
-                Ok((length, _)) = socket.recv_from(&mut packet) => self.hear(&packet[..length], now()?),
+                _ = ticks.tick() => self.renew()?,
+                Ok(length) = self.host.receive(&mut packet) => self.hear(&packet[..length], self.host.now()?),
             }
-            self.carry_out(&mut notes, now()?);
+            self.carry_out(&mut notes, self.host.now()?);
             if self.tenancies.borrow().is_empty() {
                 return Ok(());
             }
         }
     }
 
-    fn renew(&self, socket: &UdpSocket) -> anyhow::Result<()> {
-        let is_v6 = socket.local_addr()?.is_ipv6();
+    fn renew(&self) -> anyhow::Result<()> {
         for tenancy in self.tenancies.borrow().values() {
             for (id, address) in &tenancy.item().witnesses {
                 let packet = tenancy
-                    .renewal(id, now()?)
+                    .renewal(id, self.host.now()?)
                     .seal(&key_for(&tenancy.item().terms, id));
-                let address = match address.parse() {
-                    Ok(IpAddr::V4(address)) if is_v6 => address.to_ipv6_mapped().into(),
-                    Ok(address) => address,
-                    // The witness was removed from the swarm.
-                    Err(_) => continue,
-                };
-                // A packet that cannot be sent is like one that is lost.
-                drop(socket.try_send_to(&packet, (address, PORT).into()));
+                // A witness that was removed from the swarm has no address.
+                if let Ok(address) = address.parse() {
+                    self.host.send(&packet, address);
+                }
             }
         }
         Ok(())
@@ -254,13 +243,6 @@ impl Warden {
             *notes = new;
         }
     }
-}
-
-async fn find_switches(engine: &Engine, order: &Order) -> anyhow::Result<Vec<PathBuf>> {
-    engine.negotiate().await?;
-    let mut containers = engine.writers(order.folders.clone()).await?;
-    containers.retain(|container| service_of(container).is_some());
-    freeze::switches_of(&containers).map_err(|fault| anyhow!(fault.text))
 }
 
 fn complain(error: &anyhow::Error) {

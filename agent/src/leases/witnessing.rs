@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skep_swarm::model::{Items, LeaseItem, ReportLease};
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::core::message::{LONGEST, Message, PORT};
@@ -17,7 +18,9 @@ use super::orders::{Epochs, read, write};
 use crate::common::View;
 use crate::core::address::wildcard;
 use crate::core::causes::chain;
+use crate::core::desired::Desired;
 use crate::io::blocking::blocking;
+use crate::moves::fault::Fault;
 
 const LOOK: Duration = Duration::from_millis(500);
 const AGAIN: Duration = Duration::from_secs(5);
@@ -62,9 +65,15 @@ async fn serve(view: &View, votes: &Votes) -> anyhow::Result<()> {
     let stored: Epochs = blocking(move || read(&path)).await?;
     let (socket, start) = (bind(view.address.parse()?).await?, Instant::now());
     let witness = Mutex::new(Witness::new(view.node_id.clone(), stored.clone()));
+    let store = |epochs: Epochs| {
+        let path = votes.0.clone();
+        view.writes
+            .track_future(blocking(move || Ok(write(&path, &epochs)?)))
+    };
+    let report = |report| super::send_report(view, report);
     tokio::select! {
         failed = answer(view, &socket, &witness, start) => Ok(failed?),
-        () = vote(view, votes, stored, &witness, start) => Ok(()),
+        () = vote(view.desired.subscribe(), stored, &witness, start, store, report) => Ok(()),
     }
 }
 
@@ -103,9 +112,20 @@ async fn answer(view: &View, socket: &UdpSocket, witness: &Mutex<Witness>, start
     }
 }
 
-async fn vote(view: &View, votes: &Votes, mut stored: Epochs, witness: &Mutex<Witness>, start: Instant) {
+/// Reports a vote only after it is stored. Otherwise the witness could grant the lease again after a restart.
+async fn vote<S, R>(
+    desired: watch::Receiver<Desired>,
+    mut stored: Epochs,
+    witness: &Mutex<Witness>,
+    start: Instant,
+    store: impl Fn(Epochs) -> S,
+    send: impl Fn(ReportLease) -> R,
+) where
+    S: Future<Output = Result<(), Fault>>,
+    R: Future<Output = Result<(), Fault>>,
+{
     loop {
-        let now = view.desired.borrow().clone();
+        let now = desired.borrow().clone();
         let cast = {
             let mut witness = witness.lock();
             if now.complete {
@@ -115,15 +135,13 @@ async fn vote(view: &View, votes: &Votes, mut stored: Epochs, witness: &Mutex<Wi
             witness.votes.clone()
         };
         if cast != stored {
-            let (path, value) = (votes.0.clone(), cast.clone());
-            match view
-                .writes
-                .track_future(blocking(move || write(&path, &value)))
-                .await
-            {
+            match store(cast.clone()).await {
                 Ok(()) => stored = cast,
                 Err(error) => {
-                    tracing::warn!(error = %chain(&error), "cannot store a vote, so no copy takes over by itself")
+                    tracing::warn!(
+                        error = error.text,
+                        "cannot store a vote, so no copy takes over by itself"
+                    )
                 }
             }
         }
@@ -139,20 +157,67 @@ async fn vote(view: &View, votes: &Votes, mut stored: Epochs, witness: &Mutex<Wi
                 .as_nanos()
                 .try_into()
                 .unwrap_or(0);
-            if let Err(error) = view
-                .client
-                .report_lease(ReportLease {
-                    id,
-                    epoch,
-                    node_id: view.node_id.clone(),
-                    silence,
-                    is_starving: false,
-                })
-                .await
-            {
-                tracing::debug!(error = %chain(&error), "cannot report a vote");
+            let report = ReportLease {
+                id,
+                epoch,
+                node_id: now.node_id.clone(),
+                silence,
+                is_starving: false,
+            };
+            if let Err(error) = send(report).await {
+                tracing::debug!(error = error.text, "cannot report a vote");
             }
         }
         sleep(LOOK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use skep_swarm::model::SECOND;
+
+    use super::*;
+    use crate::volumes::timeline::{Timeline, assign};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_is_reported_after_it_is_stored_and_until_the_managers_have_it() {
+        let log = Timeline::new();
+        let desired = watch::Sender::default();
+        let mut lease = LeaseItem {
+            is_vote_wanted: true,
+            ..LeaseItem::default()
+        };
+        lease.terms.after = 20 * SECOND;
+        assign(&desired, |items| items.put(lease));
+        let store = |_| {
+            log.record("store");
+            ready(log.fail_during(0..21))
+        };
+        let send = |_| {
+            log.record("report");
+            let confirm = |items: &mut Items| {
+                items
+                    .leases
+                    .values_mut()
+                    .for_each(|lease| lease.is_reported = true)
+            };
+            ready(log.fail_during(0..22).map(|()| assign(&desired, confirm)))
+        };
+        let witness = Mutex::new(Witness::new("witness".into(), Epochs::new()));
+        let subject = vote(
+            desired.subscribe(),
+            Epochs::new(),
+            &witness,
+            Instant::now(),
+            store,
+            send,
+        );
+        let events = log.run(subject, log.at(60)).await;
+        assert_eq!(
+            events,
+            "20 store, 20 store, 21 store, 21 report, 21 report, 22 report"
+        );
     }
 }
