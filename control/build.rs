@@ -36,7 +36,7 @@ const CONTROL: &[Rpc] = &[
     ("Node", "ReportMove", "skep_swarm::model::ReportMove", "ProposeReply", 64),
     ("Node", "ReportVolumeJob", "skep_swarm::model::ReportVolumeJob", "ProposeReply", 16),
     ("Node", "ReportVolumes", "skep_swarm::model::ReportVolumes", "ProposeReply", 512),
-    ("Node", "ReportCopy", "skep_swarm::model::ReportCopy", "ProposeReply", 16),
+    ("Node", "ReportReplication", "skep_swarm::model::ReportReplication", "ProposeReply", 16),
     ("Node", "ReportLease", "skep_swarm::model::ReportLease", "ProposeReply", 4),
 ];
 const CA: &[Rpc] = &[

@@ -1,22 +1,22 @@
 //! Backups of volumes. The managers store the jobs (`swarm/src/core/volume_backups.rs`). This file starts one async task for each job of
 //! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
 //!
-//! - `save.rs`, `restore.rs` and `trial.rs` have the steps of a backup, a restore and a test. `job.rs` is what they share.
+//! - `save.rs`, `restore.rs` and `restore_test.rs` have the steps of a backup, a restore and a test. `job.rs` is what they share.
 //! - `requests.rs` answers the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
-//! - All work on the repository runs in a process of its own (`order.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
+//! - All work on the repository runs in a process of its own (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
 //!
 //! After a restart of the agent, a job begins again. Only a restore goes on where it was.
 
+pub mod client;
 pub mod freeze;
 mod job;
-pub mod order;
 pub mod recovery;
 pub mod requests;
 mod restore;
+mod restore_test;
 mod s3;
 mod save;
 pub mod scratch;
-mod trial;
 pub mod worker;
 
 use std::sync::Arc;
@@ -33,19 +33,19 @@ use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::leading::leading;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::moves::report;
 use crate::moves::store::Store;
-use crate::parts::Parts;
+use crate::task_set::TaskSet;
+use client::Work;
 use job::Job;
-use order::Work;
 use scratch::Scratch;
 
 /// How often the leader looks for backups that are due.
-const LOOK: Duration = Duration::from_secs(5);
-const SWEEP_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The managers refuse long reports.
-const MOST_CHARACTERS: usize = 1500;
+const MAX_CHARACTERS: usize = 1500;
 
 /// Runs while the node is in a swarm.
 pub async fn run(common: Common, view: View) {
@@ -61,7 +61,7 @@ pub async fn run(common: Common, view: View) {
 
 async fn start_due(manager: Arc<Manager>, clock: Clock) {
     loop {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         let state = manager.state().borrow().clone();
         let changes = due::changes(&state, clock.now(), &mut || object_id(rand::random()));
         for change in changes {
@@ -79,10 +79,10 @@ async fn reconcile<J, S>(
     sweep: impl Fn(Arc<Items>) -> S,
 ) where
     J: Future<Output = ()> + Send + 'static,
-    S: Future<Output = Result<(), Fault>>,
+    S: Future<Output = Result<(), VolumeError>>,
 {
     let mut has_leftovers = true;
-    let mut jobs = Parts::default();
+    let mut jobs = TaskSet::default();
     loop {
         let now = desired.borrow_and_update().clone();
         // The items from the ledger may show jobs that are long over, so only the managers' items count.
@@ -90,23 +90,23 @@ async fn reconcile<J, S>(
             has_leftovers |= !jobs.follow(&now.items.volume_jobs, &start).is_empty();
             if has_leftovers {
                 let swept = sweep(now.items).await;
-                let warn = |fault: &Fault| {
-                    tracing::warn!(error = fault.text, "cannot clean up after a job on volumes")
+                let warn = |error: &VolumeError| {
+                    tracing::warn!(error = error.text, "cannot clean up after a job on volumes")
                 };
                 has_leftovers = swept.inspect_err(warn).is_err();
             }
         }
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
-            () = sleep(SWEEP_AGAIN), if has_leftovers => {}
+            () = sleep(SWEEP_RETRY_DELAY), if has_leftovers => {}
         }
     }
 }
 
-async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), Fault> {
+async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), VolumeError> {
     for id in Scratch::job_ids(&store.state_dir)? {
         if !items.volume_jobs.contains_key(&id) {
-            store.engine.remove(&trial::container_name(&id)).await?;
+            store.engine.remove(&restore_test::container_name(&id)).await?;
             Scratch::of_job(&store.state_dir, &id).clear().await?;
         }
     }
@@ -114,20 +114,20 @@ async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), Fault> {
 }
 
 async fn carry_out(job: Job) {
-    let asked = job.item().job;
-    let (id, kind, volumes) = (&asked.id, asked.kind().word(), &asked.volumes);
+    let requested = job.item().job;
+    let (id, kind, volumes) = (&requested.id, requested.kind().word(), &requested.volumes);
     tracing::info!(id, kind, ?volumes, "beginning a job on volumes");
     let work = async {
-        let result = match asked.kind() {
+        let result = match requested.kind() {
             VolumeJobKind::Backup => save::run(&job).await,
             VolumeJobKind::Restore => restore::run(&job).await,
-            VolumeJobKind::Test => trial::run(&job).await,
+            VolumeJobKind::Test => restore_test::run(&job).await,
             VolumeJobKind::Prune => prune(&job).await,
         };
-        let short = |text: String| text.chars().take(MOST_CHARACTERS).collect::<String>();
+        let short = |text: String| text.chars().take(MAX_CHARACTERS).collect::<String>();
         let (phase, text, error) = match result {
             Ok(text) => (VolumeJobPhase::Done, short(text), String::new()),
-            Err(fault) => (VolumeJobPhase::Failed, String::new(), short(fault.text)),
+            Err(error) => (VolumeJobPhase::Failed, String::new(), short(error.text)),
         };
         tracing::info!(id, kind, text, error, "a job on volumes has ended");
         job.report.send_modify(|report| {
@@ -139,7 +139,7 @@ async fn carry_out(job: Job) {
     tokio::join!(work, report(job.report.subscribe(), send));
 }
 
-async fn prune(job: &Job) -> Result<String, Fault> {
+async fn prune(job: &Job) -> Result<String, VolumeError> {
     job.say("removing old backups");
     let (swarm, now) = (job.view.cluster_id.clone(), job.clock.now());
     Ok(

@@ -1,14 +1,14 @@
-//! This node's parts in the leases that make an automatic fail-over safe. `swarm/src/core/volume_copies/lease.rs` explains the idea, and
+//! This node's roles in the leases that make an automatic fail-over safe. `swarm/src/core/volume_replication/lease.rs` explains the idea, and
 //! `core/` has the rules of both sides.
 //!
-//! - For its own volumes, the node runs the *warden* (`warden.rs`), which renews the leases and freezes the tasks when one runs out.
-//!   The warden is a process of its own, so it also works while the agent is down. `orders.rs` has the two files between them.
+//! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and freezes the tasks when one runs out.
+//!   The watchdog is a process of its own, so it also works while the agent is down. `config.rs` has the two files between them.
 //! - For the volumes of other nodes, the agent is a witness (`witnessing.rs`).
 
+mod config;
 mod core;
-mod orders;
 mod supervisor;
-pub mod warden;
+pub mod watchdog;
 mod witnessing;
 
 use std::collections::BTreeMap;
@@ -24,10 +24,10 @@ use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::blocking::in_place;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::moves::store::Store;
 use crate::volumes::process::own_command;
-use orders::{Files, Order, Orders};
+use config::{Files, LeaseConfig, WatchdogConfig};
 
 /// Runs while the node is in a swarm.
 pub async fn run(common: Common, view: View) {
@@ -53,28 +53,33 @@ struct Node<'a> {
 
 #[async_trait]
 impl supervisor::Host for Node<'_> {
-    fn load(&self) -> Result<Orders, Fault> {
-        Ok(in_place(|| self.files.orders())?)
+    fn load(&self) -> Result<WatchdogConfig, VolumeError> {
+        Ok(in_place(|| self.files.config())?)
     }
 
-    async fn update(&self, now: &Desired, orders: &mut Orders) -> Result<(), Fault> {
-        update_orders(self.common, &self.files, now, orders).await
+    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+        update_config(self.common, &self.files, now, config).await
     }
 
-    fn ensure_running(&self) -> Result<(), Fault> {
-        start_warden(self.common, &self.files, &mut self.child.lock())
+    fn ensure_running(&self) -> Result<(), VolumeError> {
+        start_watchdog(self.common, &self.files, &mut self.child.lock())
     }
 
-    async fn report(&self, now: &Desired) -> Result<(), Fault> {
+    async fn report(&self, now: &Desired) -> Result<(), VolumeError> {
         report(self.view, &self.files, now).await
     }
 }
 
-/// Until the managers have been heard, the orders on disk stay as they are.
-async fn update_orders(common: &Common, files: &Files, now: &Desired, old: &mut Orders) -> Result<(), Fault> {
-    let mut new = Orders {
+/// Until the managers have been heard, the config on disk stays as it is.
+async fn update_config(
+    common: &Common,
+    files: &Files,
+    now: &Desired,
+    old: &mut WatchdogConfig,
+) -> Result<(), VolumeError> {
+    let mut new = WatchdogConfig {
         leases: old.leases.clone(),
-        ..Orders::of_this_version(common.engine.socket())
+        ..WatchdogConfig::of_this_version(common.engine.socket())
     };
     if now.complete {
         new.leases = BTreeMap::new();
@@ -86,26 +91,26 @@ async fn update_orders(common: &Common, files: &Files, now: &Desired, old: &mut 
             let same = old
                 .leases
                 .get(id)
-                .filter(|order| order.item.terms.volumes == item.terms.volumes);
+                .filter(|lease| lease.item.terms.volumes == item.terms.volumes);
             let folders = match same {
-                Some(order) => Some(order.folders.clone()),
+                Some(lease) => Some(lease.folders.clone()),
                 None => folders_of(&Store::new(common), &item).await?,
             };
-            // New terms wait until all volumes exist, because the warden could not find their containers.
-            let order = folders
-                .map(|folders| Order { item, folders })
+            // New terms wait until all volumes exist, because the watchdog could not find their containers.
+            let lease = folders
+                .map(|folders| LeaseConfig { item, folders })
                 .or_else(|| old.leases.get(id).cloned());
-            new.leases.extend(order.map(|order| (id.clone(), order)));
+            new.leases.extend(lease.map(|lease| (id.clone(), lease)));
         }
     }
     if new != *old && !(new.leases.is_empty() && old.leases.is_empty()) {
-        in_place(|| files.write_orders(&new))?;
+        in_place(|| files.write_config(&new))?;
         *old = new;
     }
     Ok(())
 }
 
-async fn folders_of(store: &Store, item: &LeaseItem) -> Result<Option<Vec<PathBuf>>, Fault> {
+async fn folders_of(store: &Store, item: &LeaseItem) -> Result<Option<Vec<PathBuf>>, VolumeError> {
     let mut folders = Vec::new();
     for volume in &item.terms.volumes {
         folders.push(store.find(volume).await?.map(|found| found.live));
@@ -113,8 +118,8 @@ async fn folders_of(store: &Store, item: &LeaseItem) -> Result<Option<Vec<PathBu
     Ok(folders.into_iter().collect())
 }
 
-/// The warden of an earlier run of the agent may still be there.
-fn start_warden(common: &Common, files: &Files, child: &mut Option<Child>) -> Result<(), Fault> {
+/// The watchdog of an earlier run of the agent may still be there.
+fn start_watchdog(common: &Common, files: &Files, child: &mut Option<Child>) -> Result<(), VolumeError> {
     let is_running = child
         .as_mut()
         .is_some_and(|child| matches!(child.try_wait(), Ok(None)));
@@ -129,9 +134,9 @@ fn start_warden(common: &Common, files: &Files, child: &mut Option<Child>) -> Re
     Ok(())
 }
 
-/// Tells the managers which epochs the warden has armed, and which leases the witnesses do not renew.
-async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), Fault> {
-    let (armed, notes) = in_place(|| Ok::<_, Fault>((files.armed()?, files.notes()?)))?;
+/// Tells the managers which epochs the watchdog has armed, and which leases the witnesses do not renew.
+async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), VolumeError> {
+    let (armed, notes) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.notes()?)))?;
     for item in now
         .items
         .leases
@@ -139,17 +144,17 @@ async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), Fault> 
         .filter(|item| now.complete && !item.is_witness() && !item.is_lost)
     {
         let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
-        let is_starving = notes.starving.get(&id) == Some(&epoch);
-        if is_starving {
+        let is_expiring = notes.expiring.get(&id) == Some(&epoch);
+        if is_expiring {
             tracing::warn!(volumes = ?item.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
         }
-        if is_starving || !item.is_reported && armed.get(&id) == Some(&epoch) {
+        if is_expiring || !item.is_reported && armed.get(&id) == Some(&epoch) {
             let report = ReportLease {
                 id,
                 epoch,
                 node_id: view.node_id.clone(),
                 silence: 0,
-                is_starving,
+                is_expiring,
             };
             send_report(view, report).await?;
         }
@@ -157,7 +162,7 @@ async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), Fault> 
     Ok(())
 }
 
-async fn send_report(view: &View, report: ReportLease) -> Result<(), Fault> {
+async fn send_report(view: &View, report: ReportLease) -> Result<(), VolumeError> {
     let result = view.client.report_lease(report).await;
-    result.map_err(|error| Fault::transient(chain(&error)))
+    result.map_err(|error| VolumeError::transient(chain(&error)))
 }

@@ -15,7 +15,7 @@ use crate::io::{local_networks, nat};
 use crate::logs::Logs;
 use crate::network::Leftover;
 use crate::{
-    alerts, backups, certificates, copies, leases, metrics, moves, reconciler, session, ui, volumes,
+    alerts, backups, certificates, leases, metrics, moves, reconciler, replication, session, ui, volumes,
 };
 
 mod anycast;
@@ -139,9 +139,9 @@ impl Member {
         self.spawn(attachments::run(engine.clone(), view.clone()));
         self.spawn(stopped::run(common.driver.clone(), view.clone()));
         self.spawn(autostart::run(engine.clone(), view.clone()));
-        let door = moves::door::Door::new(view.clone());
-        self.spawn(moves::run(common.clone(), view.clone(), door.clone()));
-        self.spawn(copies::run(common.clone(), view.clone(), door));
+        let listener = moves::listener::Listener::new(view.clone());
+        self.spawn(moves::run(common.clone(), view.clone(), listener.clone()));
+        self.spawn(replication::run(common.clone(), view.clone(), listener));
         self.spawn(leases::run(common.clone(), view.clone()));
         self.spawn(backups::run(common.clone(), view.clone()));
         self.spawn(volumes::run(common.clone(), view.clone()));

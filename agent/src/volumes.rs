@@ -25,7 +25,7 @@ use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::core::reports::Statuses;
 use crate::io::blocking::blocking;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::moves::store::Store;
 
 /// The time between two scans while all volumes are in place.
@@ -40,8 +40,8 @@ const MAX_MARKERS: usize = 1024;
 /// The outside world of [`report_loop`].
 #[async_trait]
 trait Host: Sync {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, Fault>;
-    async fn send(&self, report: ReportVolumes) -> Result<(), Fault>;
+    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError>;
+    async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError>;
 }
 
 /// Runs while the node is in a swarm.
@@ -95,8 +95,8 @@ async fn report_loop(
         let trigger = Trigger::of(&now, &statuses.borrow_and_update());
         // The items from the ledger may be out of date, so only the managers' items count.
         let delay = match now.complete {
-            true => report(host, &now.items, &mut sent).await.unwrap_or_else(|fault| {
-                tracing::debug!(error = fault.text, "cannot report the node's volumes");
+            true => report(host, &now.items, &mut sent).await.unwrap_or_else(|error| {
+                tracing::debug!(error = error.text, "cannot report the node's volumes");
                 RETRY_INTERVAL
             }),
             false => SCAN_INTERVAL,
@@ -120,7 +120,7 @@ async fn report_loop(
 }
 
 /// Sends a report unless the managers have it. Returns the time until the next scan.
-async fn report(host: &impl Host, items: &Items, sent: &mut ReportVolumes) -> Result<Duration, Fault> {
+async fn report(host: &impl Host, items: &Items, sent: &mut ReportVolumes) -> Result<Duration, VolumeError> {
     let report = host.scan(items).await?;
     let mut states = items.volumes.values().zip(&report.statuses);
     let is_recorded = report.scan == 0 && states.all(|(item, status)| item.state == status.state);
@@ -145,7 +145,7 @@ struct Node {
 
 impl Node {
     /// Also marks data that a move or a restore has put in place. No task may come to do that.
-    async fn state(&self, item: &VolumeItem) -> Result<VolumeState, Fault> {
+    async fn state(&self, item: &VolumeItem) -> Result<VolumeState, VolumeError> {
         let name = &item.expected.name;
         let disk = match verify::inspect(&self.store, name).await? {
             Ok(disk) => disk,
@@ -159,7 +159,7 @@ impl Node {
         if item.source() == VolumeSource::Existing && node::step(item, &disk) == Step::Mark {
             match verify::mark(&self.store, item.expected.clone()).await {
                 Ok(()) => return Ok(VolumeState::InPlace),
-                Err(fault) => tracing::warn!(volume = name, error = fault.text, "cannot mark a volume"),
+                Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
             }
         }
         Ok(node::state(item, &disk))
@@ -168,7 +168,7 @@ impl Node {
 
 #[async_trait]
 impl Host for Node {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, Fault> {
+    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError> {
         let mut statuses = Vec::new();
         for item in items.volumes.values() {
             statuses.push(VolumeStatus {
@@ -177,8 +177,8 @@ impl Host for Node {
                 state: self.state(item).await? as i32,
             });
         }
-        let ask_engine = async || self.store.engine.info().await.map(|info| info.data_root);
-        let data_root = self.data_root.get_or_try_init(ask_engine).await?.clone();
+        let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
+        let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
         // The states of the volumes must reach the managers even if the disk is dead.
         let mut markers = blocking(move || marker::all(&data_root))
             .await
@@ -196,9 +196,9 @@ impl Host for Node {
         })
     }
 
-    async fn send(&self, report: ReportVolumes) -> Result<(), Fault> {
+    async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError> {
         let sent = self.view.client.report_volumes(report).await;
-        sent.map_err(|error| Fault::transient(chain(&error)))
+        sent.map_err(|error| VolumeError::transient(chain(&error)))
     }
 }
 

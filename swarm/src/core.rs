@@ -63,8 +63,8 @@ pub mod trust;
 pub mod ui;
 pub mod validate;
 pub mod volume_backups;
-pub mod volume_copies;
 pub mod volume_records;
+pub mod volume_replication;
 pub mod volumes;
 pub mod zones;
 

@@ -10,6 +10,6 @@ mod sink;
 mod source;
 mod storage;
 
-pub use record::{Activity, Backup, Identity, Part};
+pub use record::{Activity, Backup, Identity, VolumeDir};
 pub use restic::Repository;
 pub use storage::{FolderStorage, Storage};

@@ -42,7 +42,7 @@ pub enum Error {
     #[error("the copy is damaged: {0}")]
     Damaged(String),
     #[error("the copy has no such instant")]
-    NoInstant,
+    NoRecoveryPoint,
     #[error("too many changes have arrived since the last whole copy")]
     Backlog,
     #[error("the copy was cancelled")]

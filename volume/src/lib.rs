@@ -6,23 +6,23 @@
 //!
 //! Neither side stores anything beside the folder. After a crash, a new session continues with what the target has.
 //!
-//! [`copies`] keeps a copy on another node that is always one whole instant, and has a history. [`backups`] stores folders in a repository in restic's format.
+//! [`replication`] keeps a copy on another node that is always one consistent snapshot, and has a history. [`backups`] stores folders in a repository in restic's format.
 //!
 //! The receiver does not trust the sender, and the sender does not trust the program that writes the folder. `io/folder.rs` opens all
 //! files, and never follows a symbolic link or enters a mount. [`worker`] runs the work in child processes.
 
 pub mod backups;
-pub mod copies;
 mod core;
 mod error;
 mod io;
 mod options;
 mod receiver;
+pub mod replication;
 mod sender;
 pub mod worker;
 
 pub use error::Error;
-pub use io::size::{Room, Size, measure, mount_of, room};
+pub use io::size::{DiskSpace, Size, disk_space, measure, mount_of};
 pub use options::Options;
 pub use receiver::receive;
 pub use sender::{Pass, Progress, Sender};

@@ -15,12 +15,12 @@ pub struct Options {
     pub settle: Duration,
     /// The receiver writes each pass to disk. A copy that is of no use after a crash saves that time.
     pub is_durable: bool,
-    /// How long the target of `copies` keeps an instant after the next one has come. It drops instants sooner while less than twice
+    /// How long the target of `replication` keeps a recovery point after the next one has come. It drops recovery points sooner while less than twice
     /// `keep_free` is free.
     pub history: Duration,
-    /// The bytes by which the journal of `copies` may exceed twice the size of the data. Rounds without a commit make it grow.
+    /// The bytes by which the journal of `replication` may exceed twice the size of the data. Rounds without a commit make it grow.
     pub max_backlog: u64,
-    /// `copies::unpack` links files to the copy instead of copying them. That takes no room, but **a write to such a file
+    /// `replication::unpack` links files to the copy instead of copying them. That takes no space, but **a write to such a file
     /// changes the copy.**
     pub may_link: bool,
 }

@@ -12,7 +12,7 @@ mod protocol;
 mod server;
 
 pub use channel::{Channel, serve};
-pub use client::{Copier, Launcher, Sender};
+pub use client::{Launcher, Replicator, Sender};
 pub use process::Process;
 pub use protocol::Response;
 pub use server::serve_transfer;

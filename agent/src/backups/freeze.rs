@@ -1,4 +1,4 @@
-//! Freezes containers for an instant with the kernel's cgroup freezer. `docker pause` is not used, because the Engine then reports the
+//! Freezes containers briefly with the kernel's cgroup freezer. `docker pause` is not used, because the Engine then reports the
 //! container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only the Engine could thaw it.
 //!
 //! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. The guard thaws when the agent
@@ -22,7 +22,7 @@ use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::io::blocking::in_place;
 use crate::measure;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::volumes::process::own_command;
 
 /// In the agent's run directory, which a reboot empties.
@@ -34,7 +34,7 @@ const SECOND: &str = "cgroup.freeze";
 const GUARD_TIME: Duration = Duration::from_secs(5);
 
 /// The file that freezes a container with all of its processes. `None`: the container has ended.
-fn switch_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Fault> {
+fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, VolumeError> {
     let path = PathBuf::from(format!("/proc/{pid}/cgroup"));
     let Some(groups) = if_found(fs::read_to_string(&path)).on_file("read", &path)? else {
         return Ok(None);
@@ -52,25 +52,25 @@ fn switch_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Fault> {
             };
             Some(own.ancestors().filter(is_container).last()?.join(file))
         });
-    let missing = || Fault::lasting("the kernel has no freezer for the task's container");
+    let missing = || VolumeError::permanent("the kernel has no freezer for the task's container");
     found.map(Some).ok_or_else(missing)
 }
 
 /// The files that freeze these containers. A container that a user has paused is left out, because it must stay paused.
-pub fn switches_of(containers: &[ContainerInspectResponse]) -> Result<Vec<PathBuf>, Fault> {
-    let mut switches = Vec::new();
+pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<PathBuf>, VolumeError> {
+    let mut freezer_files = Vec::new();
     for ContainerInspectResponse { id, state, .. } in containers {
         if let (Some(id), Some(state)) = (id, state.as_ref().filter(|state| state.paused != Some(true))) {
-            switches.extend(in_place(|| switch_of(id, state.pid.unwrap_or(0)))?);
+            freezer_files.extend(in_place(|| freezer_file_of(id, state.pid.unwrap_or(0)))?);
         }
     }
-    Ok(switches)
+    Ok(freezer_files)
 }
 
 /// Kills all processes of a group, so that none of them runs again even if the group is frozen now.
-pub fn kill(switch: &Path) -> io::Result<()> {
-    set(switch, true)?;
-    let mut groups = Vec::from_iter(switch.parent().map(Path::to_path_buf));
+pub fn kill(freezer_file: &Path) -> io::Result<()> {
+    set(freezer_file, true)?;
+    let mut groups = Vec::from_iter(freezer_file.parent().map(Path::to_path_buf));
     while let Some(group) = groups.pop() {
         groups.extend(
             if_found(disk::list(&group))?
@@ -91,34 +91,37 @@ pub fn kill(switch: &Path) -> io::Result<()> {
         }
     }
     // With version 1 of cgroups, a frozen process ends only when it is thawed.
-    set(switch, false)
+    set(freezer_file, false)
 }
 
 /// A group that is gone is no error.
-pub fn set(switch: &Path, is_frozen: bool) -> io::Result<()> {
-    let words = if switch.ends_with(FIRST) {
+pub fn set(freezer_file: &Path, is_frozen: bool) -> io::Result<()> {
+    let words = if freezer_file.ends_with(FIRST) {
         ["THAWED", "FROZEN"]
     } else {
         ["0", "1"]
     };
-    let file = if_found(OpenOptions::new().write(true).open(switch))?;
+    let file = if_found(OpenOptions::new().write(true).open(freezer_file))?;
     file.map_or(Ok(()), |mut file| {
         file.write_all(words[usize::from(is_frozen)].as_bytes())
     })
 }
 
 /// Whether all processes of the group have stopped.
-fn is_frozen(switch: &Path) -> io::Result<bool> {
-    let (file, line) = match switch.ends_with(FIRST) {
-        true => (switch.to_path_buf(), "FROZEN"),
-        false => (switch.with_file_name("cgroup.events"), "frozen 1"),
+fn is_frozen(freezer_file: &Path) -> io::Result<bool> {
+    let (file, line) = match freezer_file.ends_with(FIRST) {
+        true => (freezer_file.to_path_buf(), "FROZEN"),
+        false => (freezer_file.with_file_name("cgroup.events"), "frozen 1"),
     };
     Ok(if_found(fs::read_to_string(file))?.is_none_or(|text| text.lines().any(|found| found == line)))
 }
 
-/// Tries all switches, and returns the first error.
-fn thaw(switches: &[PathBuf]) -> io::Result<()> {
-    let results: Vec<_> = switches.iter().map(|switch| set(switch, false)).collect();
+/// Tries all freezer files, and returns the first error.
+fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
+    let results: Vec<_> = freezer_files
+        .iter()
+        .map(|freezer_file| set(freezer_file, false))
+        .collect();
     results.into_iter().collect()
 }
 
@@ -159,15 +162,15 @@ impl Freezer {
     /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were thawed before the work was done.
     pub async fn while_frozen(
         &self,
-        switches: &[PathBuf],
+        freezer_files: &[PathBuf],
         limit: Duration,
-        work: impl Future<Output = Result<(), Fault>>,
-    ) -> Result<Option<Duration>, Fault> {
+        work: impl Future<Output = Result<(), VolumeError>>,
+    ) -> Result<Option<Duration>, VolumeError> {
         let _turn = self.turn.lock().await;
-        // Skip containers that are frozen already. The warden may have frozen them, and they must not be thawed.
-        let running = switches
+        // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be thawed.
+        let running = freezer_files
             .iter()
-            .filter(|switch| !is_frozen(switch).unwrap_or(false));
+            .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false));
         match running.cloned().collect::<Vec<_>>().as_slice() {
             [] => work.await.map(|()| Some(Duration::ZERO)),
             running => with_guard(&self.run_dir, running, limit, work).await,
@@ -177,20 +180,22 @@ impl Freezer {
 
 async fn with_guard(
     run_dir: &Path,
-    switches: &[PathBuf],
+    freezer_files: &[PathBuf],
     limit: Duration,
-    work: impl Future<Output = Result<(), Fault>>,
-) -> Result<Option<Duration>, Fault> {
+    work: impl Future<Output = Result<(), VolumeError>>,
+) -> Result<Option<Duration>, VolumeError> {
     let (note, lines) = (
         run_dir.join(NOTE),
-        switches.iter().map(|switch| format!("{}\n", switch.display())),
+        freezer_files
+            .iter()
+            .map(|freezer_file| format!("{}\n", freezer_file.display())),
     );
     disk::replace_unsynced(&note, lines.collect::<String>().as_bytes()).on_file("write", &note)?;
     let _thaw = ThawOnDrop(run_dir);
-    let broken = |error: io::Error| Fault::lasting(format!("cannot freeze the task: {error}"));
+    let broken = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
     let mut guard = own_command("freeze")
         .arg(limit.as_millis().to_string())
-        .args(switches)
+        .args(freezer_files)
         .spawn()
         .map_err(broken)?;
     let (input, output) = (guard.stdin.take(), guard.stdout.take());
@@ -221,12 +226,14 @@ async fn with_guard(
 ///
 /// # Errors
 /// The guard cannot watch for signals. Nothing was frozen then.
-pub async fn guard(limit: Duration, switches: &[PathBuf]) -> anyhow::Result<()> {
+pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let freeze = async {
-        switches.iter().try_for_each(|switch| set(switch, true))?;
-        for switch in switches {
-            while !is_frozen(switch)? {
+        freezer_files
+            .iter()
+            .try_for_each(|freezer_file| set(freezer_file, true))?;
+        for freezer_file in freezer_files {
+            while !is_frozen(freezer_file)? {
                 sleep(Duration::from_millis(1)).await;
             }
         }
@@ -242,7 +249,7 @@ pub async fn guard(limit: Duration, switches: &[PathBuf]) -> anyhow::Result<()> 
         _ = interrupt.recv() => (false, None),
     };
     // If this fails, the agent tries again and logs the error.
-    let is_thawed = thaw(switches).is_ok();
+    let is_thawed = thaw(freezer_files).is_ok();
     if let Some(error) = failure {
         drop(writeln!(io::stdout(), "{error}"));
     }

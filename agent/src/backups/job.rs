@@ -5,11 +5,11 @@ use skep_control::Clock;
 use skep_swarm::model::{ReportVolumeJob, VolumeJobItem};
 use tokio::sync::watch;
 
+use super::client::{Work, run_worker};
 use super::freeze::Freezer;
-use super::order::{Work, order};
 use super::scratch::Scratch;
 use crate::common::{Common, View};
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::moves::store::Store;
 
 pub struct Job {
@@ -57,7 +57,7 @@ impl Job {
     }
 
     /// Works on the repository, and reports the progress.
-    pub async fn work<T: DeserializeOwned>(&self, work: Work) -> Result<T, Fault> {
+    pub async fn work<T: DeserializeOwned>(&self, work: Work) -> Result<T, VolumeError> {
         let repository = self
             .view
             .desired
@@ -67,7 +67,8 @@ impl Job {
             .values()
             .next()
             .cloned();
-        let repository = repository.ok_or_else(|| Fault::lasting("the swarm has no target for backups"))?;
-        order(&repository, work, |bytes| self.count(bytes)).await
+        let repository =
+            repository.ok_or_else(|| VolumeError::permanent("the swarm has no target for backups"))?;
+        run_worker(&repository, work, |bytes| self.count(bytes)).await
     }
 }

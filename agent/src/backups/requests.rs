@@ -1,4 +1,4 @@
-//! Answers the `skep volume` commands about backups, on a manager (`POST /skep/backups`). No answer contains a secret.
+//! Handles the `skep volume` commands about backups, on a manager (`POST /skep/backups`). No response contains a secret.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,23 @@ use skep_swarm::core::moves::Users;
 use skep_swarm::core::placement::AFFINITY_LABEL;
 use skep_swarm::core::root::digest;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::core::volume_backups::cover::Cover;
 use skep_swarm::core::volume_backups::items::has_turn;
+use skep_swarm::core::volume_backups::policy::Policy;
 use skep_swarm::core::volume_backups::{DEFAULT_SCHEDULE, labels};
-use skep_swarm::core::volume_copies::failover::way_out;
+use skep_swarm::core::volume_replication::failover::way_out;
 use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 use skep_volume::backups::Backup;
 
-use super::order::{Work, order};
+use super::client::{Work, run_worker};
 use super::recovery;
-use crate::copies;
+use crate::replication;
 use crate::volumes::requests::{self as choices, Choose};
 
 /// A repository, as the user has named it.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Place {
+pub struct RepositoryConfig {
     pub location: String,
     pub endpoint: String,
     pub region: String,
@@ -37,16 +37,16 @@ pub struct Place {
     pub roots: String,
 }
 
-/// Each comment names the answer.
+/// Each comment names the response.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    /// [`Target`], if there is one.
-    Target,
+    /// [`RepositoryInfo`], if there is one.
+    Repository,
     /// [`Found`].
-    Look(Place),
+    Probe(RepositoryConfig),
     /// Whether the key may delete. Without a password, the swarm's key must open the repository.
-    SetTarget {
-        place: Place,
+    SetRepository {
+        config: RepositoryConfig,
         password: Option<String>,
         is_password_new: bool,
         schedule: Option<String>,
@@ -56,7 +56,7 @@ pub enum Request {
     /// A line for each volume that is taken over from the swarm with this id.
     Recover(String),
     SetSchedule(String),
-    RemoveTarget,
+    RemoveRepository,
     ConfirmPassword(String),
     AddPassword(String),
     /// All backups in the repository.
@@ -73,7 +73,7 @@ pub enum Request {
         volumes: Vec<String>,
         backup: String,
         backup_at: Timestamp,
-        copy: Option<CopyInstant>,
+        recovery_point: Option<RecoveryPoint>,
     },
     /// A [`JobRow`] for each job, oldest first.
     Jobs,
@@ -81,19 +81,19 @@ pub enum Request {
     /// A [`choices::Description`] of the volume with this name or id.
     DescribeVolume(String),
     ChooseVolume(Choose),
-    /// See `copies/requests.rs`.
-    Copies(copies::requests::Request),
+    /// See `replication/requests.rs`.
+    Replication(replication::requests::Request),
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Target {
+pub struct RepositoryInfo {
     pub location: String,
     pub endpoint: String,
     pub schedule: String,
     pub is_password_confirmed: bool,
 }
 
-/// Says whether a backup target holds a repository, and whose it is.
+/// Says whether a location holds a repository, and whose it is.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub enum Found {
     Nothing,
@@ -109,7 +109,7 @@ pub struct Site {
     pub node: String,
     /// The volume's id; empty if it has no record.
     pub id: String,
-    /// The volumes that are saved at one instant.
+    /// The volumes that are saved at one point in time.
     pub volumes: Vec<String>,
     /// The services that run with these volumes.
     pub services: BTreeSet<String>,
@@ -132,61 +132,62 @@ pub struct JobRow {
 
 /// # Errors
 /// The text is for users.
-pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::Result<Value> {
+pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> anyhow::Result<Value> {
     // An error of the parser could quote a secret.
     let request =
         serde_json::from_value(request).map_err(|_| anyhow!("the agent does not understand the request"))?;
     let state = manager.state().borrow().clone();
-    let target = || {
+    let repository = || {
         state
-            .backup_target
+            .backup_repository
             .as_deref()
             .context("the swarm has no target for backups: set one with 'skep volume target'")
     };
     let change = match request {
-        Request::Target => return Ok(json!(state.backup_target.as_deref().map(shown))),
-        Request::Look(place) => return Ok(json!(look(&state, place).await?)),
-        Request::Backups => return work(&target()?.repository, Work::List).await,
+        Request::Repository => return Ok(json!(state.backup_repository.as_deref().map(shown))),
+        Request::Probe(config) => return Ok(json!(probe(&state, config).await?)),
+        Request::Backups => return work(&repository()?.item, Work::List).await,
         Request::Locate { volume, node } => return Ok(json!(locate(&state, &volume, node.as_deref())?)),
         Request::Jobs => return Ok(json!(jobs(&state))),
-        Request::SetTarget {
-            place,
+        Request::SetRepository {
+            config,
             password,
             is_password_new,
             schedule,
             recover,
         } => {
-            let (target, may_remove) = connect(&state, place, password, is_password_new, schedule).await?;
+            let (repository, may_remove) =
+                connect(&state, config, password, is_password_new, schedule).await?;
             let is_known = state
-                .backup_target
+                .backup_repository
                 .as_ref()
-                .is_some_and(|old| old.repository.master_key == target.repository.master_key);
+                .is_some_and(|old| old.item.master_key == repository.item.master_key);
             if !is_known || recover.is_some() {
-                let backups: Vec<Backup> = work(&target.repository, Work::List).await?;
+                let backups: Vec<Backup> = work(&repository.item, Work::List).await?;
                 recovery::volumes(&state, &backups, recover.as_deref(), now())?;
             }
-            propose(manager, set_target(Some(target))).await?;
+            propose(manager, set_repository(Some(repository))).await?;
             return Ok(json!(may_remove));
         }
-        Request::Recover(swarm) => return Ok(json!(recover(manager, &target()?.repository, &swarm).await?)),
+        Request::Recover(swarm) => return Ok(json!(recover(manager, &repository()?.item, &swarm).await?)),
         Request::DescribeVolume(volume) => return Ok(json!(choices::describe(&state, &volume, now())?)),
         Request::ChooseVolume(request) => choices::choose(&state, request)?,
-        Request::SetSchedule(text) => set_target(Some(BackupTarget {
+        Request::SetSchedule(text) => set_repository(Some(BackupRepository {
             schedule: checked(text)?,
-            ..target()?.clone()
+            ..repository()?.clone()
         })),
-        Request::RemoveTarget => set_target(None),
+        Request::RemoveRepository => set_repository(None),
         Request::ConfirmPassword(password) => {
             // An earlier password is as good as the newest one, but only the repository can check it.
-            if digest(&password) != target()?.unconfirmed_password {
-                let repository = &target()?.repository;
+            if digest(&password) != repository()?.unconfirmed_password {
+                let item = &repository()?.item;
                 ensure!(
-                    work::<bool>(repository, Work::Exists).await?,
+                    work::<bool>(item, Work::Exists).await?,
                     "this node finds no repository in {}",
-                    repository.location
+                    item.location
                 );
                 work::<Value>(
-                    repository,
+                    item,
                     Work::Connect {
                         password: Some(password),
                     },
@@ -197,7 +198,7 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
         }
         Request::AddPassword(password) => {
             let unconfirmed = digest(&password);
-            work::<()>(&target()?.repository, Work::AddPassword { password }).await?;
+            work::<()>(&repository()?.item, Work::AddPassword { password }).await?;
             Change::SetBackupPassword(SetBackupPassword { unconfirmed })
         }
         Request::Start {
@@ -206,7 +207,7 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
             volumes,
             backup,
             backup_at,
-            copy,
+            recovery_point,
         } => {
             let (id, node_id) = (
                 object_id(rand::random()),
@@ -219,19 +220,19 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
                 volumes,
                 backup,
                 backup_at,
-                copy,
+                recovery_point,
                 ..VolumeJob::default()
             };
             check_job(&state, &job)?;
             propose(manager, Change::StartVolumeJob(job)).await?;
             return Ok(json!(id));
         }
-        Request::Copies(request) => {
-            let (answer, change) = copies::requests::answer(&state, request)?;
+        Request::Replication(request) => {
+            let (response, change) = replication::requests::handle_request(&state, request)?;
             if let Some(change) = change {
                 propose(manager, change).await?;
             }
-            return Ok(answer);
+            return Ok(response);
         }
         Request::Cancel(id) => Change::CancelVolumeJob(CancelVolumeJob {
             id,
@@ -268,21 +269,21 @@ async fn propose(manager: &Manager, change: Change) -> anyhow::Result<()> {
 }
 
 async fn work<T: DeserializeOwned>(repository: &RepositoryItem, work: Work) -> anyhow::Result<T> {
-    order(repository, work, |_| ())
+    run_worker(repository, work, |_| ())
         .await
-        .map_err(|fault| anyhow!(fault.text))
+        .map_err(|error| anyhow!(error.text))
 }
 
-fn set_target(target: Option<BackupTarget>) -> Change {
-    Change::SetBackupTarget(Box::new(SetBackupTarget { target }))
+fn set_repository(repository: Option<BackupRepository>) -> Change {
+    Change::SetBackupRepository(Box::new(SetBackupRepository { repository }))
 }
 
-fn shown(target: &BackupTarget) -> Target {
-    Target {
-        location: target.repository.location.clone(),
-        endpoint: target.repository.endpoint.clone(),
-        schedule: target.schedule.clone(),
-        is_password_confirmed: target.unconfirmed_password.is_empty(),
+fn shown(repository: &BackupRepository) -> RepositoryInfo {
+    RepositoryInfo {
+        location: repository.item.location.clone(),
+        endpoint: repository.item.endpoint.clone(),
+        schedule: repository.schedule.clone(),
+        is_password_confirmed: repository.unconfirmed_password.is_empty(),
     }
 }
 
@@ -294,29 +295,29 @@ fn checked(schedule: String) -> anyhow::Result<String> {
 }
 
 /// The place with the swarm's present key.
-fn repository_at(state: &ClusterState, place: Place) -> RepositoryItem {
+fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryItem {
     let master_key = state
-        .backup_target
+        .backup_repository
         .as_ref()
-        .map(|old| old.repository.master_key.clone())
+        .map(|old| old.item.master_key.clone())
         .unwrap_or_default();
     RepositoryItem {
-        location: place.location,
-        endpoint: place.endpoint,
-        region: place.region,
-        key_id: place.key_id,
-        secret_key: place.secret_key,
-        roots: place.roots,
+        location: config.location,
+        endpoint: config.endpoint,
+        region: config.region,
+        key_id: config.key_id,
+        secret_key: config.secret_key,
+        roots: config.roots,
         master_key,
     }
 }
 
-async fn look(state: &ClusterState, place: Place) -> anyhow::Result<Found> {
-    let repository = repository_at(state, place);
+async fn probe(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result<Found> {
+    let repository = repository_at(state, config);
     if !work::<bool>(&repository, Work::Exists).await? {
         return Ok(Found::Nothing);
     }
-    let is_own = state.backup_target.is_some()
+    let is_own = state.backup_repository.is_some()
         && work::<Value>(&repository, Work::Connect { password: None })
             .await
             .is_ok();
@@ -329,12 +330,12 @@ async fn look(state: &ClusterState, place: Place) -> anyhow::Result<Found> {
 
 async fn connect(
     state: &ClusterState,
-    place: Place,
+    config: RepositoryConfig,
     password: Option<String>,
     is_password_new: bool,
     schedule: Option<String>,
-) -> anyhow::Result<(BackupTarget, bool)> {
-    let old = state.backup_target.as_deref().cloned().unwrap_or_default();
+) -> anyhow::Result<(BackupRepository, bool)> {
+    let old = state.backup_repository.as_deref().cloned().unwrap_or_default();
     let schedule = schedule.or(Some(old.schedule).filter(|text| !text.is_empty()));
     let schedule = checked(schedule.unwrap_or_else(|| DEFAULT_SCHEDULE.to_string()))?;
     let unconfirmed_password = match &password {
@@ -342,33 +343,33 @@ async fn connect(
         Some(_) => Vec::new(),
         None => old.unconfirmed_password,
     };
-    let mut repository = repository_at(state, place);
+    let mut repository = repository_at(state, config);
     let (master_key, may_remove): (String, bool) = work(&repository, Work::Connect { password }).await?;
     repository.master_key = master_key;
     Ok((
-        BackupTarget {
-            repository,
+        BackupRepository {
+            item: repository,
             schedule,
             unconfirmed_password,
-            ..BackupTarget::default()
+            ..BackupRepository::default()
         },
         may_remove,
     ))
 }
 
-fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Result<Site> {
+fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow::Result<Site> {
     let mut nodes: Vec<&Node> = state.nodes.values().map(|node| &**node).collect();
-    match asked {
-        Some(asked) => nodes.retain(|node| node.id == asked || node_name(node) == asked),
+    match requested {
+        Some(requested) => nodes.retain(|node| node.id == requested || node_name(node) == requested),
         None => nodes.retain(|node| Users::on(state, &node.id).volumes().contains(volume)),
     }
-    if nodes.is_empty() && asked.is_none() {
+    if nodes.is_empty() && requested.is_none() {
         nodes.extend(volumes::only_node(state, volume));
     }
-    let node = match (nodes.as_slice(), asked) {
+    let node = match (nodes.as_slice(), requested) {
         ([node], _) => *node,
-        ([], Some(asked)) => bail!("node {asked} not found"),
-        (_, Some(asked)) => bail!("several nodes have the name {asked}: give the node's id"),
+        ([], Some(requested)) => bail!("node {requested} not found"),
+        (_, Some(requested)) => bail!("several nodes have the name {requested}: give the node's id"),
         ([], None) => bail!(
             "no task uses a volume named {volume}: check the name with 'skep volume ls', or name its node with --node"
         ),
@@ -389,11 +390,11 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
         node_name(node),
         way_out(state, &node.id)
     );
-    let cover = Cover::of(state, &node.id);
-    let unit = cover.unit_of(volume);
-    let volumes: Vec<String> = unit.map_or_else(
+    let policy = Policy::of(state, &node.id);
+    let group = policy.group_of(volume);
+    let volumes: Vec<String> = group.map_or_else(
         || vec![volume.to_string()],
-        |unit| unit.volumes.iter().cloned().collect(),
+        |group| group.volumes.iter().cloned().collect(),
     );
     let services = volumes::live_users(state, &node.id, &volumes)
         .map(|task| task.service.name.clone())
@@ -430,7 +431,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         };
         let (name, label) = (&service.spec.name, labels::BACKUP);
         ensure!(
-            !labels::copies_itself(&service.spec) || job.copy.is_some(),
+            !labels::copies_itself(&service.spec) || job.recovery_point.is_some(),
             "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"
         );
         let stays = task.preassigned

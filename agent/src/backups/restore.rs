@@ -2,7 +2,7 @@
 //! tasks, and then swaps the data. The present data is kept under another name.
 //!
 //! Each step may be cut short by a crash, and is then repeated. Once the first volume may have been swapped, the restore never gives up.
-//! Otherwise a task could start on volumes from different instants.
+//! Otherwise a task could start on volumes from different points in time.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -14,27 +14,27 @@ use skep_swarm::model::{ReportVolumeJob, VolumeJobItem, VolumeJobPhase};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::client::Work;
 use super::job::Job;
-use super::order::Work;
 use super::scratch::ensure_plain_mounts;
-use crate::copies::rounds;
 use crate::io::blocking::in_place;
-use crate::moves::fault::{Fault, until};
-use crate::moves::place::{Aside, Place, exists, rename};
+use crate::moves::error::{VolumeError, until};
+use crate::moves::paths::{Retained, VolumePaths, exists, rename};
+use crate::replication::rounds;
 
-const SWAP_AGAIN: Duration = Duration::from_secs(2);
+const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The steps of a restore that touch the node. Each may be repeated.
 #[async_trait]
 trait Steps: Sync {
     /// Does nothing if an earlier attempt has fetched the data.
-    async fn fetch(&self) -> Result<(), Fault>;
+    async fn fetch(&self) -> Result<(), VolumeError>;
     /// Returns the names under which the previous data is kept.
-    async fn swap(&self) -> Result<Vec<String>, Fault>;
-    fn has_begun_swap(&self) -> Result<bool, Fault>;
+    async fn swap(&self) -> Result<Vec<String>, VolumeError>;
+    fn has_begun_swap(&self) -> Result<bool, VolumeError>;
 }
 
-pub async fn run(job: &Job) -> Result<String, Fault> {
+pub async fn run(job: &Job) -> Result<String, VolumeError> {
     restore(job, &job.item, &job.report).await
 }
 
@@ -42,7 +42,7 @@ async fn restore(
     steps: &impl Steps,
     item: &watch::Receiver<VolumeJobItem>,
     report: &watch::Sender<ReportVolumeJob>,
-) -> Result<String, Fault> {
+) -> Result<String, VolumeError> {
     let mut is_fetched = false;
     loop {
         let attempt = async {
@@ -67,30 +67,30 @@ async fn restore(
                 ));
             }
             // If the marks cannot be read, the swap may have begun.
-            Err(fault) if !(fault.is_transient && is_fetched) && steps.has_begun_swap() == Ok(false) => {
-                return Err(fault);
+            Err(error) if !(error.is_transient && is_fetched) && steps.has_begun_swap() == Ok(false) => {
+                return Err(error);
             }
-            Err(fault) => {
+            Err(error) => {
                 report.send_if_modified(|report| {
-                    std::mem::replace(&mut report.status.error, fault.text.clone()) != fault.text
+                    std::mem::replace(&mut report.status.error, error.text.clone()) != error.text
                 });
-                sleep(SWAP_AGAIN).await;
+                sleep(SWAP_RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// This file exists in the first work folder from just before the first rename.
-fn swap_mark(place: &Place) -> PathBuf {
-    place.work.join("swapping")
+fn swap_mark(paths: &VolumePaths) -> PathBuf {
+    paths.work.join("swapping")
 }
 
 #[async_trait]
 impl Steps for Job {
-    async fn fetch(&self) -> Result<(), Fault> {
+    async fn fetch(&self) -> Result<(), VolumeError> {
         let mut marks = Vec::new();
-        for place in self.scratch.places()? {
-            marks.push(in_place(|| exists(&place.complete()))?);
+        for paths in self.scratch.all_paths()? {
+            marks.push(in_place(|| exists(&paths.complete()))?);
         }
         if (marks.is_empty() || marks.contains(&false)) && !self.has_begun_swap()? {
             fetch(self).await?;
@@ -98,62 +98,62 @@ impl Steps for Job {
         Ok(())
     }
 
-    async fn swap(&self) -> Result<Vec<String>, Fault> {
+    async fn swap(&self) -> Result<Vec<String>, VolumeError> {
         swap(self).await
     }
 
-    fn has_begun_swap(&self) -> Result<bool, Fault> {
-        let places = self.scratch.places()?;
-        Ok(places
+    fn has_begun_swap(&self) -> Result<bool, VolumeError> {
+        let all_paths = self.scratch.all_paths()?;
+        Ok(all_paths
             .first()
             .map_or(Ok(false), |first| in_place(|| exists(&swap_mark(first))))?)
     }
 }
 
-async fn fetch(job: &Job) -> Result<(), Fault> {
-    let (asked, mut volumes) = (job.item().job, Vec::new());
-    job.say(if asked.copy.is_some() {
+async fn fetch(job: &Job) -> Result<(), VolumeError> {
+    let (requested, mut volumes) = (job.item().job, Vec::new());
+    job.say(if requested.recovery_point.is_some() {
         "fetching the copy"
     } else {
         "fetching the backup"
     });
-    for volume in asked.volumes {
+    for volume in requested.volumes {
         let live = job.store.found_or_new(&volume, HashMap::new()).await?;
         volumes.push((volume, live));
     }
-    let parts = job.scratch.begin(&volumes).await?;
-    match &asked.copy {
-        Some(instant) => rounds::fetch(&job.store, &job.view, instant, &parts).await?,
+    let dirs = job.scratch.begin(&volumes).await?;
+    match &requested.recovery_point {
+        Some(recovery_point) => rounds::fetch(&job.store, &job.view, recovery_point, &dirs).await?,
         None => {
             job.work(Work::Fetch {
-                id: asked.backup,
-                parts: parts.clone(),
+                id: requested.backup,
+                dirs: dirs.clone(),
             })
             .await?
         }
     }
     let items = job.view.desired.borrow().items.clone();
-    ensure_plain_mounts(&items, &parts)?;
-    for place in job.scratch.places()? {
-        in_place(|| disk::replace(&place.complete(), b"")).on_file("write", place.complete())?;
+    ensure_plain_mounts(&items, &dirs)?;
+    for paths in job.scratch.all_paths()? {
+        in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
     }
     Ok(())
 }
 
-async fn swap(job: &Job) -> Result<Vec<String>, Fault> {
-    let (asked, store, places) = (job.item().job, &job.store, job.scratch.places()?);
-    for (volume, place) in asked.volumes.iter().zip(&places) {
-        store.ensure_unused(volume, &place.live).await?;
+async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
+    let (requested, store, all_paths) = (job.item().job, &job.store, job.scratch.all_paths()?);
+    for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
+        store.ensure_unused(volume, &paths.live).await?;
     }
-    if let Some(mark) = places.first().map(swap_mark) {
+    if let Some(mark) = all_paths.first().map(swap_mark) {
         in_place(|| disk::replace(&mark, b"")).on_file("write", &mark)?;
     }
     let mut kept = Vec::new();
-    for (volume, place) in asked.volumes.iter().zip(&places) {
-        let name = Aside::Replaced.name_at(volume, asked.created_at);
-        if in_place(|| exists(&place.incoming()))? {
-            store.keep(volume, &place.live, &name).await?;
-            in_place(|| rename(&place.incoming(), &place.live))?;
+    for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
+        let name = Retained::Replaced.name_at(volume, requested.created_at);
+        if in_place(|| exists(&paths.incoming()))? {
+            store.keep(volume, &paths.live, &name).await?;
+            in_place(|| rename(&paths.incoming(), &paths.live))?;
         }
         kept.extend(store.with_data(&name).await?.map(|_| name));
     }
@@ -168,28 +168,28 @@ mod tests {
     /// The swap fails until second 103.
     struct Scripted {
         log: Timeline,
-        fetched: Result<(), Fault>,
-        has_begun: Result<bool, Fault>,
+        fetched: Result<(), VolumeError>,
+        has_begun: Result<bool, VolumeError>,
     }
 
     #[async_trait]
     impl Steps for Scripted {
-        async fn fetch(&self) -> Result<(), Fault> {
+        async fn fetch(&self) -> Result<(), VolumeError> {
             self.fetched.clone()
         }
 
-        async fn swap(&self) -> Result<Vec<String>, Fault> {
+        async fn swap(&self) -> Result<Vec<String>, VolumeError> {
             self.log.record("swap");
             self.log.fail_during(0..103).map(|()| Vec::new())
         }
 
-        fn has_begun_swap(&self) -> Result<bool, Fault> {
+        fn has_begun_swap(&self) -> Result<bool, VolumeError> {
             self.has_begun.clone()
         }
     }
 
     /// The tasks have stopped at second 100.
-    async fn play(fetched: Result<(), Fault>, has_begun: Result<bool, Fault>) -> String {
+    async fn play(fetched: Result<(), VolumeError>, has_begun: Result<bool, VolumeError>) -> String {
         let steps = Scripted {
             log: Timeline::new(),
             fetched,
@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_restore_gives_up_before_the_first_rename() {
         assert_eq!(
-            play(Err(Fault::transient("no route")), Ok(false)).await,
+            play(Err(VolumeError::transient("no route")), Ok(false)).await,
             "0 failed, 0 exit"
         );
         assert_eq!(play(Ok(()), Ok(false)).await, "100 swap, 100 failed, 100 exit");
@@ -221,7 +221,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_swap_that_may_have_begun_is_retried_until_it_succeeds() {
-        for has_begun in [Ok(true), Err(Fault::lasting("unreadable"))] {
+        for has_begun in [Ok(true), Err(VolumeError::permanent("unreadable"))] {
             assert_eq!(
                 play(Ok(()), has_begun).await,
                 "100 swap, 102 swap, 104 swap, 104 done, 104 exit"

@@ -22,7 +22,7 @@ use crate::io::web::{Schemes, Web};
 use sign::{Signed, authorization, encode, sha256};
 
 /// A request may take this long, plus the time that its data takes at [`SLOWEST`] bytes a second.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const SLOWEST: u64 = 100_000;
 /// The pauses before a request is repeated.
 const PAUSES: [Duration; 3] = [
@@ -31,8 +31,8 @@ const PAUSES: [Duration; 3] = [
     Duration::from_secs(6),
 ];
 /// Files that are read whole are indexes, snapshots and keys. In bytes.
-const LARGEST_ANSWER: usize = 1 << 30;
-const USUAL_ANSWER: u64 = 8 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
+const TYPICAL_RESPONSE_BYTES: u64 = 8 << 20;
 
 pub struct S3 {
     item: RepositoryItem,
@@ -50,14 +50,14 @@ struct Call {
     /// Empty for a request about the bucket.
     key: String,
     query: String,
-    part: Option<Range<u64>>,
+    range: Option<Range<u64>>,
     body: Bytes,
 }
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
 fn split(location: &str) -> Option<(String, String)> {
     let path = location.strip_prefix("s3://")?;
-    let is_plain = |part: &str| !["", ".", ".."].contains(&part) && encode(part) == part;
+    let is_plain = |segment: &str| !["", ".", ".."].contains(&segment) && encode(segment) == segment;
     let (bucket, prefix) = path
         .split_once('/')
         .map_or((path, String::new()), |(bucket, rest)| {
@@ -81,10 +81,10 @@ fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     elements(xml, name).into_iter().next()
 }
 
-/// The names and sizes in one answer to ListObjectsV2, and the token for the next answer.
+/// The names and sizes in one response to ListObjectsV2, and the token for the next response.
 type Page = (Vec<(String, u64)>, Option<String>);
 
-/// `None` if the answer is no whole list.
+/// `None` if the response is no complete list.
 fn page(xml: &str) -> Option<Page> {
     let file = |entry: &str| {
         let name = element(entry, "Key")?.rsplit('/').next()?;
@@ -142,15 +142,15 @@ impl S3 {
     fn call(&self, call: &Call) -> Result<(StatusCode, Bytes), String> {
         let mut pauses = PAUSES.into_iter();
         loop {
-            let answer = self.runtime.block_on(self.send(call));
+            let response = self.runtime.block_on(self.send(call));
             let is_final =
                 |status: &StatusCode| !status.is_server_error() && ![408, 429].contains(&status.as_u16());
             match pauses.next() {
-                Some(pause) if !answer.as_ref().is_ok_and(|(status, _)| is_final(status)) => {
+                Some(pause) if !response.as_ref().is_ok_and(|(status, _)| is_final(status)) => {
                     std::thread::sleep(pause)
                 }
                 _ => {
-                    return answer.map_err(|reason| {
+                    return response.map_err(|reason| {
                         let hint = match reason.contains("UnknownIssuer") {
                             true => {
                                 ". Give the server's root certificate to 'skep volume target' with --ca-file"
@@ -173,10 +173,10 @@ impl S3 {
             headers.push(("content-md5", BASE64_STANDARD.encode(Md5::digest(&call.body))));
         }
         headers.push(("host", self.host.clone()));
-        headers.extend(call.part.iter().map(|part| {
+        headers.extend(call.range.iter().map(|range| {
             (
                 "range",
-                format!("bytes={}-{}", part.start, part.end.saturating_sub(1)),
+                format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
             )
         }));
         headers.extend([
@@ -205,17 +205,17 @@ impl S3 {
         let request = request
             .body(Full::new(call.body.clone()))
             .map_err(|error| chain(&error))?;
-        let limit = |bytes: u64| PATIENCE + Duration::from_secs(bytes / SLOWEST);
+        let limit = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / SLOWEST);
         let late = |_| "no answer in time".to_string();
         let response = timeout(limit(call.body.len() as u64), self.web.send(request))
             .await
             .map_err(late)?;
         let (head, body) = response.map_err(|error| chain(&error))?.into_parts();
         let expected = call
-            .part
+            .range
             .as_ref()
-            .map_or(USUAL_ANSWER, |part| part.end - part.start);
-        let body = timeout(limit(expected), Limited::new(body, LARGEST_ANSWER).collect())
+            .map_or(TYPICAL_RESPONSE_BYTES, |range| range.end - range.start);
+        let body = timeout(limit(expected), Limited::new(body, MAX_RESPONSE_BYTES).collect())
             .await
             .map_err(late)?;
         Ok((head.status, body.map_err(|error| error.to_string())?.to_bytes()))
@@ -280,10 +280,10 @@ impl Storage for S3 {
         }
     }
 
-    fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
-        let length = part.as_ref().map(|part| part.end - part.start);
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+        let length = range.as_ref().map(|range| range.end - range.start);
         let (status, body) = self.call(&Call {
-            part,
+            range,
             ..self.on(Method::GET, name)
         })?;
         if status.is_success() && length.is_none_or(|length| length == body.len() as u64) {
@@ -324,10 +324,10 @@ mod tests {
 
     #[test]
     fn a_location_names_a_bucket_and_a_prefix() {
-        let parts = |bucket: &str, prefix: &str| Some((bucket.to_string(), prefix.to_string()));
+        let ranges = |bucket: &str, prefix: &str| Some((bucket.to_string(), prefix.to_string()));
         assert_eq!(
             (split("s3://b"), split("s3://b/x/y")),
-            (parts("b", ""), parts("b", "x/y/"))
+            (ranges("b", ""), ranges("b", "x/y/"))
         );
         for wrong in [
             "s3://",
@@ -343,7 +343,7 @@ mod tests {
 
     /// A list that lacks files would make their data look unused.
     #[test]
-    fn only_a_whole_list_counts() {
+    fn only_a_complete_list_counts() {
         let list = |end: &str| {
             page(&format!(
                 "<ListBucketResult><Contents><Key>p/data/ab</Key><Size>7</Size></Contents>{end}"

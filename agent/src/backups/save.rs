@@ -7,32 +7,32 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_swarm::core::volume_backups::labels::{BEFORE, PAUSE};
-use skep_volume::backups::{Backup, Identity, Part};
+use skep_volume::backups::{Backup, Identity, VolumeDir};
 use skep_volume::worker::Sender;
 use skep_volume::{Error, Options, Progress};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::freeze::switches_of;
+use super::client::Work;
+use super::freeze::freezer_files_of;
 use super::job::Job;
-use super::order::Work;
 use crate::io::blocking::in_place;
 use crate::io::docker::backups::{hidden_volume, service_of};
-use crate::moves::fault::{Fault, ensure_whole};
-use crate::moves::place::for_copy;
+use crate::moves::error::{VolumeError, ensure_complete};
+use crate::moves::paths::transfer_path;
 use crate::volumes::process::TRANSFER;
 use crate::volumes::verify::{note_backup, verify};
 
 /// The default of the label `skep.volume.pause`.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A health check never lowers the limit below this.
-const SHORTEST_LIMIT: Duration = Duration::from_secs(1);
-const LONGEST_DUMP: Duration = Duration::from_secs(6 * 3600);
+const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
+const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How often the copy is made if a program that is not frozen writes during the last pass, such as a task that has just started.
 const ATTEMPTS: usize = 3;
 const PROGRESS: Duration = Duration::from_secs(2);
 
-pub async fn run(job: &Job) -> Result<String, Fault> {
+pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let (item, volumes) = (job.item(), local_volumes(job).await?);
     let mut records = Vec::new();
     for (name, _) in &volumes {
@@ -48,11 +48,11 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
         .iter()
         .find_map(|container| hidden_volume(container, &folders));
     job.say("copying the data on its node");
-    let parts = job.scratch.begin(&volumes).await?;
-    let mut copied = copy(job, &volumes, &parts).await;
+    let dirs = job.scratch.begin(&volumes).await?;
+    let mut copied = copy(job, &volumes, &dirs).await;
     for _ in 1..ATTEMPTS {
-        if copied.as_ref().is_err_and(|fault| fault.is_transient) {
-            copied = copy(job, &volumes, &parts).await;
+        if copied.as_ref().is_err_and(|error| error.is_transient) {
+            copied = copy(job, &volumes, &dirs).await;
         }
     }
     let (at, pause) = copied?;
@@ -75,21 +75,21 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
         swarm: job.view.cluster_id.clone(),
         ..Backup::default()
     };
-    let backup: Backup = job.work(Work::Save { backup, parts }).await?;
+    let backup: Backup = job.work(Work::Save { backup, dirs }).await?;
     job.report
         .send_modify(|report| report.status.backup.clone_from(&backup.id));
     let (id, [size, added]) = (
         backup.short_id(),
         [backup.bytes, backup.added_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20)),
     );
-    dumped.map_err(|fault| {
-        Fault::lasting(format!(
+    dumped.map_err(|error| {
+        VolumeError::permanent(format!(
             "backup {id} was stored, but without a new dump: {}",
-            fault.text
+            error.text
         ))
     })?;
     if let Some(reason) = hidden {
-        return Err(Fault::lasting(format!(
+        return Err(VolumeError::permanent(format!(
             "backup {id} was stored, but is incomplete: {reason}"
         )));
     }
@@ -102,24 +102,27 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
 }
 
 /// The job's volumes with the folders of their data. A volume of a task is left out if its data is elsewhere, as on NFS.
-async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, Fault> {
+async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
     let (store, mut volumes) = (&job.store, Vec::new());
     for volume in job.item().job.volumes {
         let found = store.readable(&volume).await?;
-        let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {volume}")))?;
+        let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
         if found.is_local {
             volumes.push((volume, found.live));
         }
     }
     match volumes.is_empty() {
-        true => Err(Fault::lasting(
+        true => Err(VolumeError::permanent(
             "the volume has a driver or options that keep its data elsewhere",
         )),
         false => Ok(volumes),
     }
 }
 
-async fn writers(job: &Job, volumes: &[(String, PathBuf)]) -> Result<Vec<ContainerInspectResponse>, Fault> {
+async fn writers(
+    job: &Job,
+    volumes: &[(String, PathBuf)],
+) -> Result<Vec<ContainerInspectResponse>, VolumeError> {
     Ok(job
         .store
         .engine
@@ -128,7 +131,7 @@ async fn writers(job: &Job, volumes: &[(String, PathBuf)]) -> Result<Vec<Contain
 }
 
 /// Runs the command of the label `skep.volume.before` in each task that writes to the volumes.
-async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), Fault> {
+async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeError> {
     let commands = job.item().before;
     for container in writers(job, volumes).await? {
         let (Some(command), Some(id)) = (
@@ -139,16 +142,16 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), Fault> {
         };
         job.say(&format!("running {BEFORE}"));
         let late = |_| {
-            Fault::lasting(format!(
+            VolumeError::permanent(format!(
                 "{BEFORE} took more than {} h",
-                LONGEST_DUMP.as_secs() / 3600
+                DUMP_TIMEOUT.as_secs() / 3600
             ))
         };
-        let (code, errors) = timeout(LONGEST_DUMP, job.store.engine.run_inside(id, command))
+        let (code, errors) = timeout(DUMP_TIMEOUT, job.store.engine.run_inside(id, command))
             .await
             .map_err(late)??;
         if code != 0 {
-            return Err(Fault::lasting(format!(
+            return Err(VolumeError::permanent(format!(
                 "{BEFORE} ended with the exit code {code}: {errors}"
             )));
         }
@@ -156,29 +159,29 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Makes the parts' folders a copy of one instant. Returns that instant, and for how long containers were frozen.
+/// Makes the volumes' folders a consistent snapshot. Returns its time, and for how long containers were frozen.
 async fn copy(
     job: &Job,
     volumes: &[(String, PathBuf)],
-    parts: &[Part],
-) -> Result<(i64, Option<Duration>), Fault> {
+    dirs: &[VolumeDir],
+) -> Result<(i64, Option<Duration>), VolumeError> {
     let options = Options {
         is_durable: false,
         ..Options::default()
     };
     let (mut starts, mut receivers, mut counters) = (Vec::new(), Vec::new(), Vec::new());
-    for ((volume, live), part) in volumes.iter().zip(parts) {
+    for ((volume, live), dir) in volumes.iter().zip(dirs) {
         let ((near, far), (progress, counter)) =
             (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
-        let folder = in_place(|| for_copy(volume, live))?;
+        let folder = in_place(|| transfer_path(volume, live))?;
         starts.push(TRANSFER.start_sender(near, folder, options, progress));
-        receivers.push(TRANSFER.receive(far, part.folder.clone(), options));
+        receivers.push(TRANSFER.receive(far, dir.folder.clone(), options));
         counters.push(counter);
     }
     let sending = async {
         let mut senders = try_join_all(starts).await?;
         let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
-        ensure_whole(&try_join_all(passes).await?)?;
+        ensure_complete(&try_join_all(passes).await?)?;
         // A small volume has changed while a large one was copied.
         if senders.len() > 1 {
             let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
@@ -200,43 +203,43 @@ async fn copy(
         .iter()
         .any(|result| matches!(result, Err(Error::Full { .. })))
     {
-        return Err(Fault::lasting(
+        return Err(VolumeError::permanent(
             "the node's disk has no room for the copy of the data that a backup needs while it runs",
         ));
     }
-    let instant = sent?;
+    let snapshot = sent?;
     received.into_iter().collect::<Result<(), Error>>()?;
-    Ok(instant)
+    Ok(snapshot)
 }
 
 async fn last_pass(
     job: &Job,
     volumes: &[(String, PathBuf)],
     senders: Vec<Sender>,
-) -> Result<(i64, Option<Duration>), Fault> {
+) -> Result<(i64, Option<Duration>), VolumeError> {
     let containers = writers(job, volumes).await?;
     let checks = containers
         .iter()
         .filter_map(|container| container.config.as_ref()?.healthcheck.as_ref());
-    let mut limit = checks.filter_map(tolerance).fold(LONGEST_PAUSE, Duration::min);
-    let switches = switches_of(&containers)?;
-    if let Ok(nanos @ 1..) = u64::try_from(job.item().longest_pause) {
+    let mut limit = checks.filter_map(tolerance).fold(MAX_PAUSE, Duration::min);
+    let freezer_files = freezer_files_of(&containers)?;
+    if let Ok(nanos @ 1..) = u64::try_from(job.item().max_pause) {
         limit = Duration::from_nanos(nanos);
     }
     let pass = async {
         let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
         match try_join_all(passes).await {
-            Err(error @ Error::StillWritten { .. }) => Err(Fault::transient(error.to_string())),
-            passes => ensure_whole(&passes?),
+            Err(error @ Error::StillWritten { .. }) => Err(VolumeError::transient(error.to_string())),
+            passes => ensure_complete(&passes?),
         }
     };
     let at = job.clock.now();
-    if switches.is_empty() {
+    if freezer_files.is_empty() {
         return pass.await.map(|()| (at, None));
     }
-    match job.freezer.while_frozen(&switches, limit, pass).await? {
+    match job.freezer.while_frozen(&freezer_files, limit, pass).await? {
         Some(pause) => Ok((at, Some(pause))),
-        None => Err(Fault::lasting(format!(
+        None => Err(VolumeError::permanent(format!(
             "the task was thawed before the last changes were copied. It may be frozen for {limit:?}: allow more with the label {PAUSE}"
         ))),
     }
@@ -255,7 +258,7 @@ fn tolerance(check: &HealthConfig) -> Option<Duration> {
         positive(check.interval).unwrap_or(30_000_000_000),
         positive(check.retries).unwrap_or(3),
     );
-    is_on.then(|| Duration::from_nanos(interval.saturating_mul(retries - 1)).max(SHORTEST_LIMIT))
+    is_on.then(|| Duration::from_nanos(interval.saturating_mul(retries - 1)).max(MIN_PAUSE_LIMIT))
 }
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use skep_plumbing::{FileContext, disk, if_found};
 use skep_swarm::core::folders::{bound, is_within};
 use skep_swarm::core::root::digest;
 use skep_swarm::model::Items;
-use skep_volume::backups::Part;
+use skep_volume::backups::VolumeDir;
 
 use crate::io::blocking::{blocking, in_place};
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 use crate::moves::hazard::leads_through_link;
-use crate::moves::place::{Place, exists, for_copy};
+use crate::moves::paths::{VolumePaths, exists, transfer_path};
 
 const NOTES: &str = "volume-work";
 const OF_JOB: &str = "job-";
@@ -45,12 +45,12 @@ impl Scratch {
     }
 
     /// The jobs that have a note.
-    pub fn job_ids(state_dir: &Path) -> Result<Vec<String>, Fault> {
+    pub fn job_ids(state_dir: &Path) -> Result<Vec<String>, VolumeError> {
         Scratch::noted(state_dir, OF_JOB)
     }
 
     /// The scratches of volumes that have a note.
-    pub fn of_volumes(state_dir: &Path) -> Result<Vec<Scratch>, Fault> {
+    pub fn of_volumes(state_dir: &Path) -> Result<Vec<Scratch>, VolumeError> {
         let of_volume = |hash: String| Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"));
         Ok(Scratch::noted(state_dir, OF_VOLUME)?
             .into_iter()
@@ -59,7 +59,7 @@ impl Scratch {
     }
 
     /// Lists the notes whose names begin with `prefix`, and returns the names without the prefix.
-    fn noted(state_dir: &Path, prefix: &str) -> Result<Vec<String>, Fault> {
+    fn noted(state_dir: &Path, prefix: &str) -> Result<Vec<String>, VolumeError> {
         let folder = state_dir.join(NOTES);
         let notes = in_place(|| if_found(disk::list(&folder))).on_file("list", &folder)?;
         let id = |note: &PathBuf| Some(note.file_name()?.to_str()?.strip_prefix(prefix)?.to_string());
@@ -71,14 +71,14 @@ impl Scratch {
         &self.name
     }
 
-    pub fn is_noted(&self) -> Result<bool, Fault> {
+    pub fn is_noted(&self) -> Result<bool, VolumeError> {
         Ok(in_place(|| exists(&self.note))?)
     }
 
-    /// The places that the note names.
-    pub fn places(&self) -> Result<Vec<Place>, Fault> {
+    /// The paths that the note names.
+    pub fn all_paths(&self) -> Result<Vec<VolumePaths>, VolumeError> {
         let text = in_place(|| if_found(fs::read_to_string(&self.note))).on_file("read", &self.note)?;
-        let place = |(number, live): (usize, &str)| Place {
+        let paths = |(number, live): (usize, &str)| VolumePaths {
             live: live.into(),
             work: Path::new(live).with_file_name(format!(".skep-{}-{number}", self.name)),
         };
@@ -86,12 +86,12 @@ impl Scratch {
             .unwrap_or_default()
             .split_terminator('\0')
             .enumerate()
-            .map(place)
+            .map(paths)
             .collect())
     }
 
     /// Makes an empty work folder beside the data of each volume. Returns the volumes with the folders that take their copies.
-    pub async fn begin(&self, volumes: &[(String, PathBuf)]) -> Result<Vec<Part>, Fault> {
+    pub async fn begin(&self, volumes: &[(String, PathBuf)]) -> Result<Vec<VolumeDir>, VolumeError> {
         self.remove_folders().await?;
         let text: String = volumes
             .iter()
@@ -100,27 +100,27 @@ impl Scratch {
         let notes = self.note.parent().unwrap_or(&self.note);
         in_place(|| disk::make_folder(notes).and_then(|()| disk::replace(&self.note, text.as_bytes())))
             .on_file("write", &self.note)?;
-        let make = |((volume, _), place): (&(String, PathBuf), Place)| {
+        let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
             // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
-            let parent = place.work.parent().unwrap_or(&place.work);
+            let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
-            disk::make_folder(&place.incoming()).on_file("create", place.incoming())?;
-            let (folder, volume) = (for_copy(volume, &place.incoming())?, volume.clone());
-            Ok(Part { volume, folder })
+            disk::make_folder(&paths.incoming()).on_file("create", paths.incoming())?;
+            let (folder, volume) = (transfer_path(volume, &paths.incoming())?, volume.clone());
+            Ok(VolumeDir { volume, folder })
         };
-        let places = self.places()?;
-        in_place(|| volumes.iter().zip(places).map(make).collect())
+        let all_paths = self.all_paths()?;
+        in_place(|| volumes.iter().zip(all_paths).map(make).collect())
     }
 
     /// The note stays.
-    pub async fn remove_folders(&self) -> Result<(), Fault> {
-        for Place { work, .. } in self.places()? {
+    pub async fn remove_folders(&self) -> Result<(), VolumeError> {
+        for VolumePaths { work, .. } in self.all_paths()? {
             blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
         }
         Ok(())
     }
 
-    pub async fn clear(&self) -> Result<(), Fault> {
+    pub async fn clear(&self) -> Result<(), VolumeError> {
         // A disk that takes no writes must not hold up a task that has its data.
         if !self.is_noted()? {
             return Ok(());
@@ -131,11 +131,11 @@ impl Scratch {
 }
 
 /// Docker follows symbolic links in the source of a bind mount. So a link in fetched data could give a task any folder of this host.
-pub fn ensure_plain_mounts(items: &Items, parts: &[Part]) -> Result<(), Fault> {
+pub fn ensure_plain_mounts(items: &Items, dirs: &[VolumeDir]) -> Result<(), VolumeError> {
     for source in items.tasks.values().flat_map(|task| bound(&task.spec)) {
-        for Part { volume, folder } in parts.iter().filter(|part| is_within(source, &part.volume)) {
+        for VolumeDir { volume, folder } in dirs.iter().filter(|dir| is_within(source, &dir.volume)) {
             if in_place(|| leads_through_link(folder, &source[volume.len()..]))? {
-                return Err(Fault::lasting(format!(
+                return Err(VolumeError::permanent(format!(
                     "a task mounts {source}, which leads through a symbolic link in the backup"
                 )));
             }

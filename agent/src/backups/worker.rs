@@ -1,4 +1,4 @@
-//! `skep volume work`: the process that reads and writes the repository for the agent. `order.rs` starts it.
+//! `skep volume work`: the process that reads and writes the repository for the agent. `client.rs` starts it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use skep_volume::{Error, Options};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::order::{Order, Work};
+use super::client::{Work, WorkRequest};
 use super::s3::S3;
 use crate::io::blocking::blocking;
 
@@ -29,7 +29,7 @@ pub async fn run() -> anyhow::Result<()> {
 }
 
 async fn handle(channel: &mut Channel) -> Result<(), Error> {
-    let Order { repository, work } = channel.request().await?;
+    let WorkRequest { repository, work } = channel.request().await?;
     let repository =
         RepositoryItem::decode(repository.as_slice()).map_err(|error| Error::Backup(error.to_string()))?;
     let (activity, runtime) = (Arc::new(Activity::default()), Handle::current());
@@ -73,9 +73,9 @@ fn perform(
         Work::Connect { .. } => json!((repository.master_key(), repository.may_remove()?)),
         Work::AddPassword { password } => repository.add_password(&password).map(|()| Value::Null)?,
         Work::List => json!(repository.backups()?),
-        Work::Save { backup, parts } => json!(repository.save(&backup, &parts)?),
-        Work::Fetch { id, parts } => repository
-            .fetch(&id, &parts, Options::default().keep_free)
+        Work::Save { backup, dirs } => json!(repository.save(&backup, &dirs)?),
+        Work::Fetch { id, dirs } => repository
+            .fetch(&id, &dirs, Options::default().keep_free)
             .map(|()| Value::Null)?,
         Work::Prune { swarm, now, keep } if repository.may_remove()? => {
             json!(repository.prune(&swarm, now, &keep)?)

@@ -2,12 +2,12 @@
 
 mod backups;
 mod choose;
-mod copies;
 mod jobs;
 mod moving;
-mod target;
+mod render;
+mod replication;
+mod repository;
 mod unpack;
-mod words;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::ask::{ask, escape, tell};
 use super::show::{list, rows_of, text};
 use super::stats::bytes;
 use crate::backups::{freeze, worker};
-use crate::leases::warden;
+use crate::leases::watchdog;
 use crate::logging::{self, Log};
 
 #[derive(Debug, Subcommand)]
@@ -55,13 +55,13 @@ pub enum VolumeCommand {
     /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No data is removed
     Forget { volume: String },
     /// Keep a copy of each volume on another node, or show the copies
-    Copies(copies::CopiesOptions),
+    Copies(replication::ReplicationOptions),
     /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest writes are lost
-    Failover(copies::FailoverOptions),
+    Failover(replication::FailoverOptions),
     /// Get the data out of a copy that this host has, when its swarm is lost
     Unpack(unpack::UnpackOptions),
     /// Set or show where backups go. From then on, the volumes of all services are saved on a schedule
-    Target(target::TargetOptions),
+    Target(repository::RepositoryOptions),
     /// Confirm that you keep the password of the backups outside of the swarm, by entering it
     Password {
         /// Add a new password, because the old one is lost
@@ -116,7 +116,7 @@ pub enum VolumeCommand {
     #[command(hide = true)]
     Freeze {
         milliseconds: u64,
-        switches: Vec<PathBuf>,
+        freezer_files: Vec<PathBuf>,
     },
 }
 
@@ -139,7 +139,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             say!("{volume} was removed from {}", text(&removed["node"]));
         }
         VolumeCommand::Move(options) => moving::start(options).await?,
-        VolumeCommand::Moves(output) => output.output.print(moving::all().await?, words::moves)?,
+        VolumeCommand::Moves(output) => output.output.print(moving::all().await?, render::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
             // A job that cannot be cancelled must not keep the moves from ending.
@@ -151,13 +151,13 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             );
         }
         VolumeCommand::Choose(options) => choose::run(options).await?,
-        VolumeCommand::Copies(options) => copies::run(options).await?,
-        VolumeCommand::Failover(options) => copies::fail_over(options).await?,
-        VolumeCommand::Warden { state_dir, run_dir } => warden::run(&state_dir, &run_dir).await?,
+        VolumeCommand::Copies(options) => replication::run(options).await?,
+        VolumeCommand::Failover(options) => replication::fail_over(options).await?,
+        VolumeCommand::Warden { state_dir, run_dir } => watchdog::run(&state_dir, &run_dir).await?,
         VolumeCommand::Unpack(options) => unpack::run(options).await?,
-        VolumeCommand::Target(options) => target::run(options).await?,
+        VolumeCommand::Target(options) => repository::run(options).await?,
         VolumeCommand::Password { new, password_file } => {
-            target::password(new, password_file.as_deref()).await?
+            repository::password(new, password_file.as_deref()).await?
         }
         VolumeCommand::Backup(which) => backups::save(which).await?,
         VolumeCommand::Backups { volume, output } => output
@@ -179,8 +179,8 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         }
         VolumeCommand::Freeze {
             milliseconds,
-            switches,
-        } => freeze::guard(Duration::from_millis(milliseconds), &switches).await?,
+            freezer_files,
+        } => freeze::guard(Duration::from_millis(milliseconds), &freezer_files).await?,
         VolumeCommand::Forget { volume } => {
             let path = format!("volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
             let forgotten = tell(Method::DELETE, &path, None).await?;
@@ -209,13 +209,13 @@ fn notes(row: &Value) -> Vec<String> {
     let copying = match (copy["trouble"].as_str(), copy["at"].is_null()) {
         (Some(reason), true) => Some(format!("no copy: {reason}")),
         (Some(reason), false) => Some(reason.to_string()),
-        (None, _) => copies::slowness(seconds("every"), seconds("real_interval")),
+        (None, _) => replication::slowness(seconds("every"), seconds("real_interval")),
     };
     moving.into_iter().chain(copying).chain(saving).collect()
 }
 
-fn table(mut answer: Value) -> String {
-    for row in answer["volumes"].as_array_mut().into_iter().flatten() {
+fn table(mut response: Value) -> String {
+    for row in response["volumes"].as_array_mut().into_iter().flatten() {
         let services: Vec<String> = list(&row["services"]).iter().map(text).collect();
         row["services"] = json!(if services.is_empty() {
             "-".to_string()
@@ -223,7 +223,7 @@ fn table(mut answer: Value) -> String {
             services.join(", ")
         });
         row["size"] = json!(row["bytes"].as_u64().map_or("-".to_string(), bytes));
-        let age = |at: i64| format!("{} ago", copies::since(at.saturating_mul(SECOND)));
+        let age = |at: i64| format!("{} ago", replication::since(at.saturating_mul(SECOND)));
         let on_node = |at: i64| format!("{} on {}", age(at), text(&row["copy"]["node"]));
         let copied = row["copy"]["at"].as_i64().map_or("-".to_string(), on_node);
         row["copied"] = json!(copied);
@@ -236,9 +236,9 @@ fn table(mut answer: Value) -> String {
     let keys = [
         "node", "name", "driver", "size", "services", "copied", "backup", "note",
     ];
-    let shown = rows_of(&answer["volumes"], &header, &keys);
+    let shown = rows_of(&response["volumes"], &header, &keys);
     let shown = shown.unwrap_or_else(|| "no node has a volume".to_string());
-    let silent: Vec<String> = list(&answer["silent"]).iter().map(text).collect();
+    let silent: Vec<String> = list(&response["silent"]).iter().map(text).collect();
     match silent.as_slice() {
         [] => shown,
         silent => format!("{shown}\n\nno answer from {}", silent.join(", ")),

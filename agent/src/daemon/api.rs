@@ -186,7 +186,7 @@ impl NodeDaemon for Daemon {
         let manager = view
             .manager()
             .ok_or_else(|| errors::error(503, page::NO_MANAGER))?;
-        let answer = requests::answer(&manager, &view.node_id, request).await;
+        let answer = requests::handle_request(&manager, &view.node_id, request).await;
         answer.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }

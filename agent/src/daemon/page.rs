@@ -75,8 +75,8 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
                 .unwrap_or_default()
         )),
         "ui" => Some(ui(daemon).await),
-        path if path.starts_with("stock/") => {
-            Some(moves::stock::page(&daemon.common, &path["stock/".len()..]).await)
+        path if path.starts_with("inventory/") => {
+            Some(moves::inventory::page(&daemon.common, &path["inventory/".len()..]).await)
         }
         "config" => Some(json!({"settings": daemon.common.settings})),
         _ => None,

@@ -55,7 +55,7 @@ fn the_page_explains_every_finding() {
     all_names(&root.join("src"), &mut found);
     for rules in [
         "../swarm/src/core/faults.rs",
-        "../swarm/src/core/faults/copies.rs",
+        "../swarm/src/core/faults/replication.rs",
         "../swarm/src/core/faults/volumes.rs",
     ] {
         found.extend(names(&std::fs::read_to_string(root.join(rules)).unwrap()));

@@ -1,5 +1,5 @@
-//! Configures the warden, restarts it, and reports its state. The three loops are independent: a node that is
-//! cut off needs its warden most, and must not wait for Docker or a manager before it restarts it.
+//! Configures the watchdog, restarts it, and reports its state. The three loops are independent: a node that is
+//! cut off needs its watchdog most, and must not wait for Docker or a manager before it restarts it.
 
 use std::time::Duration;
 
@@ -7,20 +7,20 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::orders::Orders;
+use super::config::WatchdogConfig;
 use crate::core::desired::Desired;
-use crate::moves::fault::{Fault, until};
+use crate::moves::error::{VolumeError, until};
 
 /// The period of each loop while the node has a lease.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[async_trait]
 pub trait Host: Sync {
-    fn load(&self) -> Result<Orders, Fault>;
-    /// Adapts the orders to the assignments, and stores them.
-    async fn update(&self, now: &Desired, orders: &mut Orders) -> Result<(), Fault>;
-    fn ensure_running(&self) -> Result<(), Fault>;
-    async fn report(&self, now: &Desired) -> Result<(), Fault>;
+    fn load(&self) -> Result<WatchdogConfig, VolumeError>;
+    /// Adapts the config to the assignments, and stores it.
+    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError>;
+    fn ensure_running(&self) -> Result<(), VolumeError>;
+    async fn report(&self, now: &Desired) -> Result<(), VolumeError>;
 }
 
 pub async fn run(host: &impl Host, desired: watch::Receiver<Desired>) {
@@ -39,18 +39,18 @@ pub async fn run(host: &impl Host, desired: watch::Receiver<Desired>) {
 
 async fn configure(host: &impl Host, mut desired: watch::Receiver<Desired>, has_leases: watch::Sender<bool>) {
     let mut last_error = None;
-    let mut orders = loop {
+    let mut config = loop {
         match host.load() {
-            Ok(orders) => break orders,
+            Ok(config) => break config,
             Err(error) => log_once(&mut last_error, Some(error)),
         }
         sleep(POLL_INTERVAL).await;
     };
-    has_leases.send_replace(!orders.leases.is_empty());
+    has_leases.send_replace(!config.leases.is_empty());
     loop {
         let now = desired.borrow_and_update().clone();
-        log_once(&mut last_error, host.update(&now, &mut orders).await.err());
-        has_leases.send_replace(!orders.leases.is_empty());
+        log_once(&mut last_error, host.update(&now, &mut config).await.err());
+        has_leases.send_replace(!config.leases.is_empty());
         // A new lease waits until its volumes exist.
         let may_be_waiting = now.items.leases.values().any(|item| !item.is_witness());
         tokio::select! {
@@ -60,7 +60,7 @@ async fn configure(host: &impl Host, mut desired: watch::Receiver<Desired>, has_
     }
 }
 
-async fn repeat<F: Future<Output = Result<(), Fault>>>(
+async fn repeat<F: Future<Output = Result<(), VolumeError>>>(
     has_leases: &watch::Receiver<bool>,
     step: impl Fn() -> F,
 ) {
@@ -72,7 +72,7 @@ async fn repeat<F: Future<Output = Result<(), Fault>>>(
     }
 }
 
-fn log_once(last: &mut Option<Fault>, new: Option<Fault>) {
+fn log_once(last: &mut Option<VolumeError>, new: Option<VolumeError>) {
     if let Some(error) = new.as_ref().filter(|_| new != *last) {
         tracing::warn!(error = error.text, "cannot maintain the leases of volumes");
     }
@@ -81,40 +81,40 @@ fn log_once(last: &mut Option<Fault>, new: Option<Fault>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::orders::Order;
+    use super::super::config::LeaseConfig;
     use super::*;
     use crate::volumes::timeline::Timeline;
 
     /// The stored lease can be read from second 1 on. Its removal takes 3 s, and the managers never respond.
     #[async_trait]
     impl Host for Timeline {
-        fn load(&self) -> Result<Orders, Fault> {
+        fn load(&self) -> Result<WatchdogConfig, VolumeError> {
             self.fail_during(0..1)?;
-            let leases = [("lease".into(), Order::default())].into();
-            Ok(Orders {
+            let leases = [("lease".into(), LeaseConfig::default())].into();
+            Ok(WatchdogConfig {
                 leases,
-                ..Orders::default()
+                ..WatchdogConfig::default()
             })
         }
 
-        async fn update(&self, _: &Desired, orders: &mut Orders) -> Result<(), Fault> {
+        async fn update(&self, _: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
             self.at(4).await;
-            orders.leases.clear();
+            config.leases.clear();
             Ok(())
         }
 
-        fn ensure_running(&self) -> Result<(), Fault> {
+        fn ensure_running(&self) -> Result<(), VolumeError> {
             self.record("check");
             Ok(())
         }
 
-        async fn report(&self, _: &Desired) -> Result<(), Fault> {
+        async fn report(&self, _: &Desired) -> Result<(), VolumeError> {
             self.task("report").await
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_warden_is_checked_while_docker_and_the_managers_hang() {
+    async fn the_watchdog_is_checked_while_docker_and_the_managers_hang() {
         let log = Timeline::new();
         let desired = watch::Sender::default();
         let events = log.run(run(&log, desired.subscribe()), log.at(60)).await;

@@ -12,18 +12,18 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::core::message::{LONGEST, Message, PORT};
+use super::config::{Epochs, read, write};
+use super::core::message::{MAX_PACKET_BYTES, Message, PORT};
 use super::core::witness::Witness;
-use super::orders::{Epochs, read, write};
 use crate::common::View;
 use crate::core::address::wildcard;
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::blocking::blocking;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 
-const LOOK: Duration = Duration::from_millis(500);
-const AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The file with the votes.
 pub struct Votes(PathBuf);
@@ -54,7 +54,7 @@ pub async fn run(view: &View, votes: Votes) {
                 error = format!("{error:#}"),
                 "cannot be a witness for the leases of volumes"
             );
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -72,7 +72,7 @@ async fn serve(view: &View, votes: &Votes) -> anyhow::Result<()> {
     };
     let report = |report| super::send_report(view, report);
     tokio::select! {
-        failed = answer(view, &socket, &witness, start) => Ok(failed?),
+        failed = serve_requests(view, &socket, &witness, start) => Ok(failed?),
         () = vote(view.desired.subscribe(), stored, &witness, start, store, report) => Ok(()),
     }
 }
@@ -86,8 +86,13 @@ async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
     }
 }
 
-async fn answer(view: &View, socket: &UdpSocket, witness: &Mutex<Witness>, start: Instant) -> io::Result<()> {
-    let mut packet = [0; LONGEST];
+async fn serve_requests(
+    view: &View,
+    socket: &UdpSocket,
+    witness: &Mutex<Witness>,
+    start: Instant,
+) -> io::Result<()> {
+    let mut packet = [0; MAX_PACKET_BYTES];
     loop {
         let (length, sender) = socket.recv_from(&mut packet).await?;
         let items = view.desired.borrow().items.clone();
@@ -102,9 +107,9 @@ async fn answer(view: &View, socket: &UdpSocket, witness: &Mutex<Witness>, start
                     .clone(),
             )
         };
-        let answer = Message::open(&packet[..length], key_of)
-            .and_then(|question| witness.lock().answer(question, start.elapsed()));
-        if let Some(sealed) = answer.and_then(|answer| Some(answer.seal(&key_of(&answer)?)))
+        let response = Message::open(&packet[..length], key_of)
+            .and_then(|request| witness.lock().handle_request(request, start.elapsed()));
+        if let Some(sealed) = response.and_then(|response| Some(response.seal(&key_of(&response)?)))
             && let Err(error) = socket.send_to(&sealed, sender).await
         {
             tracing::debug!(error = %chain(&error), "cannot answer a renewal of a lease");
@@ -121,8 +126,8 @@ async fn vote<S, R>(
     store: impl Fn(Epochs) -> S,
     send: impl Fn(ReportLease) -> R,
 ) where
-    S: Future<Output = Result<(), Fault>>,
-    R: Future<Output = Result<(), Fault>>,
+    S: Future<Output = Result<(), VolumeError>>,
+    R: Future<Output = Result<(), VolumeError>>,
 {
     loop {
         let now = desired.borrow().clone();
@@ -162,13 +167,13 @@ async fn vote<S, R>(
                 epoch,
                 node_id: now.node_id.clone(),
                 silence,
-                is_starving: false,
+                is_expiring: false,
             };
             if let Err(error) = send(report).await {
                 tracing::debug!(error = error.text, "cannot report a vote");
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

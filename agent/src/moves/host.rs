@@ -12,18 +12,18 @@ use skep_volume::worker::Sender;
 use skep_volume::{Options, Progress};
 use tokio::sync::{mpsc, watch};
 
-use super::door::Door;
-use super::fault::{Fault, ensure_whole};
-use super::link::{self, Connection, Greeting};
-use super::place::{Place, exists, for_copy};
+use super::error::{VolumeError, ensure_complete};
+use super::link::{self, Connection, Handshake};
+use super::listener::Listener;
+use super::paths::{VolumePaths, exists, transfer_path};
 use super::source::Source;
 use super::store::Store;
 use super::target::Target;
 use crate::common::View;
-use crate::copies::shelf::Shelf;
 use crate::core::causes::chain;
 use crate::io::blocking::in_place;
 use crate::io::docker::own_image;
+use crate::replication::store::StandbyStore;
 use crate::volumes::process::TRANSFER;
 use crate::volumes::verify::verify;
 
@@ -33,7 +33,7 @@ const PULL_SILENCE: Duration = Duration::from_secs(60);
 pub struct Host {
     store: Store,
     view: View,
-    door: Door,
+    listener: Listener,
     item: watch::Receiver<MoveItem>,
     figures: Mutex<Figures>,
 }
@@ -46,12 +46,12 @@ struct Figures {
 }
 
 impl Host {
-    pub fn new(store: Store, view: View, door: Door, item: watch::Receiver<MoveItem>) -> Host {
+    pub fn new(store: Store, view: View, listener: Listener, item: watch::Receiver<MoveItem>) -> Host {
         let figures = Mutex::default();
         Host {
             store,
             view,
-            door,
+            listener,
             item,
             figures,
         }
@@ -66,39 +66,40 @@ impl Host {
 impl Source for Host {
     type Session = Vec<Sender>;
 
-    async fn connect(&self) -> Result<Vec<Sender>, Fault> {
+    async fn connect(&self) -> Result<Vec<Sender>, VolumeError> {
         let item = self.item();
         let (mut senders, mut figures) = (Vec::new(), Figures::default());
         for (number, volume) in item.volumes.iter().enumerate() {
             let found = self.store.checked(volume).await?;
-            let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {volume}")))?;
+            let found =
+                found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
             verify(&self.store, &self.view, volume).await?;
-            let greeting = Greeting {
+            let handshake = Handshake {
                 id: item.id.clone(),
                 volume: volume.clone(),
                 labels: found.labels,
                 root_uid: self.store.root_uid(),
-                ..Greeting::default()
+                ..Handshake::default()
             };
             let line = link::dial(
                 &self.view,
                 &item.peer,
                 item.target.port,
-                &greeting,
+                &handshake,
                 &mut figures.is_relayed,
             )
             .await?;
             // The target has made its work folder by now. If this node sees that folder, a rename here would take the target's data.
-            let place = Place::new(found.live, &item.id, number);
-            if in_place(|| exists(&place.work))? {
-                return Err(Fault::lasting(format!(
+            let paths = VolumePaths::new(found.live, &item.id, number);
+            if in_place(|| exists(&paths.work))? {
+                return Err(VolumeError::permanent(format!(
                     "{volume} is on a file system that {} shares",
                     item.peer.name
                 )));
             }
             let (progress, seen) = watch::channel(Progress::default());
             figures.volumes.push(seen);
-            let folder = in_place(|| for_copy(volume, &place.live))?;
+            let folder = in_place(|| transfer_path(volume, &paths.live))?;
             senders.push(
                 TRANSFER
                     .start_sender(line, folder, Options::default(), progress)
@@ -109,9 +110,9 @@ impl Source for Host {
         Ok(senders)
     }
 
-    async fn catch_up(&self, senders: &mut Vec<Sender>) -> Result<(), Fault> {
+    async fn catch_up(&self, senders: &mut Vec<Sender>) -> Result<(), VolumeError> {
         let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
-        ensure_whole(&try_join_all(passes).await?)?;
+        ensure_complete(&try_join_all(passes).await?)?;
         // A small volume has changed while a large one was copied.
         if senders.len() > 1 {
             let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
@@ -120,7 +121,7 @@ impl Source for Host {
         Ok(())
     }
 
-    async fn broken(&self, senders: &mut Vec<Sender>) -> Fault {
+    async fn broken(&self, senders: &mut Vec<Sender>) -> VolumeError {
         let mut ends = Vec::new();
         for sender in senders {
             ends.push(Box::pin(sender.broken()));
@@ -128,17 +129,17 @@ impl Source for Host {
         select_all(ends).await.0.into()
     }
 
-    async fn finish(&self, senders: Vec<Sender>) -> Result<(), Fault> {
+    async fn finish(&self, senders: Vec<Sender>) -> Result<(), VolumeError> {
         let item = self.item();
-        for (volume, place) in self.store.places(&item).await? {
-            self.store.ensure_unused(volume, &place.live).await?;
+        for (volume, paths) in self.store.all_paths(&item).await? {
+            self.store.ensure_unused(volume, &paths.live).await?;
         }
         let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
-        ensure_whole(&try_join_all(passes).await?)
+        ensure_complete(&try_join_all(passes).await?)
     }
 
-    async fn set_aside(&self) -> Result<Vec<String>, Fault> {
-        self.store.set_aside(&self.item()).await
+    async fn retain_data(&self) -> Result<Vec<String>, VolumeError> {
+        self.store.retain_data(&self.item()).await
     }
 
     fn progress(&self, status: &mut MoveStatus) {
@@ -156,12 +157,12 @@ impl Source for Host {
 impl Target for Host {
     type Connection = Connection;
 
-    async fn prepare(&self) -> Result<(), Fault> {
+    async fn prepare(&self) -> Result<(), VolumeError> {
         let (item, engine) = (self.item(), &self.store.engine);
         let arrives = |path: &str| item.volumes.iter().any(|folder| is_within(path, folder));
         for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
             if !in_place(|| exists(Path::new(path)))? {
-                return Err(Fault::lasting(format!(
+                return Err(VolumeError::permanent(format!(
                     "{path} does not exist, and a task mounts it"
                 )));
             }
@@ -173,44 +174,45 @@ impl Target for Host {
             let pulled = engine
                 .pull(&image.name, image.auth.as_deref(), PULL_SILENCE)
                 .await;
-            pulled
-                .map_err(|error| Fault::lasting(format!("cannot pull {}: {}", image.name, chain(&error))))?;
+            pulled.map_err(|error| {
+                VolumeError::permanent(format!("cannot pull {}: {}", image.name, chain(&error)))
+            })?;
         }
         Ok(())
     }
 
-    async fn has_all(&self) -> Result<bool, Fault> {
+    async fn has_all(&self) -> Result<bool, VolumeError> {
         self.store.has_all(&self.item()).await
     }
 
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Connection)>) {
-        self.door.open(self.item().id).await
+        self.listener.open(self.item().id).await
     }
 
-    async fn unpack(&self, copy_id: &str) -> Result<(), Fault> {
-        let shelf = Shelf::new(self.store.clone(), self.view.cluster_id.clone());
-        shelf.unpack(copy_id, &self.item()).await
+    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError> {
+        let standby_store = StandbyStore::new(self.store.clone(), self.view.cluster_id.clone());
+        standby_store.unpack(replication_id, &self.item()).await
     }
 
-    async fn receive(&self, connection: Connection) -> Result<(), Fault> {
-        let Greeting {
+    async fn receive(&self, connection: Connection) -> Result<(), VolumeError> {
+        let Handshake {
             volume,
             labels,
             root_uid,
             ..
-        } = connection.greeting.clone();
+        } = connection.handshake.clone();
         self.store.ensure_same_users(root_uid)?;
-        let folder = self.store.make_room(&self.item(), &volume, labels).await?;
-        let folder = in_place(|| for_copy(&volume, &folder))?;
+        let folder = self.store.create_incoming(&self.item(), &volume, labels).await?;
+        let folder = in_place(|| transfer_path(&volume, &folder))?;
         let line = connection.welcome().await?;
         Ok(TRANSFER.receive(line, folder, Options::default()).await?)
     }
 
-    async fn install(&self) -> Result<(), Fault> {
+    async fn install(&self) -> Result<(), VolumeError> {
         self.store.install(&self.item()).await
     }
 
-    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, Fault> {
+    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError> {
         self.store.clean_up(&self.item(), is_moved).await
     }
 }

@@ -1,4 +1,4 @@
-//! Makes the connections of moves and copies of volumes. The source connects straight to the target's TCP port (`door.rs`). If that
+//! Makes the connections of moves and copies of volumes. The source connects straight to the target's TCP port (`listener.rs`). If that
 //! fails, for example because of a firewall, a manager relays the connection. Both ways use the same mutual TLS between the two nodes
 //! (`control/src/rpc/peer.rs`).
 
@@ -14,21 +14,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::fault::Fault;
+use super::error::VolumeError;
 use crate::common::View;
 use crate::core::causes::chain;
 
 /// How long the source waits for a direct TCP connection before it asks a manager.
 const DIRECT: Duration = Duration::from_secs(2);
-pub const HANDSHAKE: Duration = Duration::from_secs(10);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The target creates the volume before it answers.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// In bytes.
-const MAX_GREETING: u32 = 1 << 20;
+const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
 
 /// The source's first message on a connection. The target answers with one byte, and then `skep-volume` takes over.
 #[derive(Clone, PartialEq, Message)]
-pub struct Greeting {
+pub struct Handshake {
     /// The id of the move or the copy.
     #[prost(string, tag = "1")]
     pub id: String,
@@ -44,7 +44,7 @@ pub struct Greeting {
     /// For a copy: all of its volumes.
     #[prost(message, repeated, tag = "5")]
     pub volumes: Vec<Described>,
-    /// For a copy: the source wants the volume back as it was at this instant.
+    /// For a copy: the source wants the volume back as it was at this recovery point.
     #[prost(int64, optional, tag = "6")]
     pub wanted_at: Option<i64>,
     /// For a copy: the disk space of all its volumes.
@@ -67,9 +67,9 @@ pub async fn dial(
     view: &View,
     peer: &MovePeer,
     port: u32,
-    greeting: &Greeting,
+    handshake: &Handshake,
     is_relayed: &mut bool,
-) -> Result<Line, Fault> {
+) -> Result<Line, VolumeError> {
     let mut direct = None;
     if !*is_relayed {
         let connected = dial_directly(view, peer, port).await;
@@ -81,7 +81,7 @@ pub async fn dial(
         let mut line = match direct {
             Some(line) => line,
             None => {
-                let relayed = view.client.open_relay(&greeting.id, &peer.address).await;
+                let relayed = view.client.open_relay(&handshake.id, &peer.address).await;
                 secure(
                     view,
                     peer,
@@ -90,15 +90,15 @@ pub async fn dial(
                 .await?
             }
         };
-        let bytes = greeting.encode_to_vec();
+        let bytes = handshake.encode_to_vec();
         line.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?)
             .await?;
         line.write_all(&bytes).await?;
         line.flush().await?;
-        timeout(ANSWER, line.read_u8()).await??;
+        timeout(RESPONSE_TIMEOUT, line.read_u8()).await??;
         Ok::<_, io::Error>(line)
     };
-    let failed = |error| Fault::transient(format!("no connection to {}: {error}", peer.name));
+    let failed = |error| VolumeError::transient(format!("no connection to {}: {error}", peer.name));
     connected.await.map_err(failed)
 }
 
@@ -112,31 +112,31 @@ async fn dial_directly(view: &View, peer: &MovePeer, port: u32) -> io::Result<Li
 
 async fn secure(view: &View, peer: &MovePeer, line: Line) -> io::Result<Line> {
     let identity = view.identity.borrow().clone();
-    timeout(HANDSHAKE, connect_peer(line, &identity, peer)).await?
+    timeout(HANDSHAKE_TIMEOUT, connect_peer(line, &identity, peer)).await?
 }
 
-/// A connection from the source, whose greeting has not been answered yet.
+/// A connection from the source, whose handshake has not been answered yet.
 pub struct Connection {
-    pub greeting: Greeting,
+    pub handshake: Handshake,
     line: Line,
 }
 
 impl Connection {
-    /// Reads the greeting. The caller limits the time.
-    pub async fn greeted(mut line: Line) -> io::Result<Connection> {
+    /// Reads the handshake. The caller limits the time.
+    pub async fn read_handshake(mut line: Line) -> io::Result<Connection> {
         let length = line.read_u32().await?;
-        if length > MAX_GREETING {
+        if length > MAX_HANDSHAKE_BYTES {
             return Err(io::Error::other("the greeting is too long"));
         }
         let mut bytes = vec![0; length as usize];
         line.read_exact(&mut bytes).await?;
-        let greeting = Greeting::decode(bytes.as_slice()).map_err(io::Error::other)?;
-        Ok(Connection { greeting, line })
+        let handshake = Handshake::decode(bytes.as_slice()).map_err(io::Error::other)?;
+        Ok(Connection { handshake, line })
     }
 
     /// Tells the source that the target is ready for the volume.
-    pub async fn welcome(mut self) -> Result<Line, Fault> {
-        let broken = |error: io::Error| Fault::transient(format!("the connection broke: {error}"));
+    pub async fn welcome(mut self) -> Result<Line, VolumeError> {
+        let broken = |error: io::Error| VolumeError::transient(format!("the connection broke: {error}"));
         self.line.write_u8(0).await.map_err(broken)?;
         self.line.flush().await.map_err(broken)?;
         Ok(self.line)

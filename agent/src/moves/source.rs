@@ -1,5 +1,5 @@
-//! The source's steps in a move: connect, copy until little is left, wait for the tasks to stop, send the rest, and set the old data
-//! aside. Decides when the source connects again, and when it gives up.
+//! The source's steps in a move: connect, copy until little is left, wait for the tasks to stop, send the rest, and retain the old
+//! data. Decides when the source connects again, and when it gives up.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use skep_swarm::model::{MoveItem, MovePhase, MoveStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::fault::{Fault, PATIENCE, RETRY, clean_up, until, until_decided};
+use super::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 use crate::publish::publish;
 
 /// How many connections may break in one move. Without a limit, a bad network could keep the tasks stopped for ever.
-pub const MOST_BREAKS: usize = 10;
+pub const MAX_BREAKS: usize = 10;
 /// The pause between passes while the leader does not stop the tasks yet, for example because a job runs.
 pub const NEXT_PASS: Duration = Duration::from_secs(10);
 /// How long the target may take to confirm the last pass to the managers. A target that restarted just then needs another last pass.
@@ -26,15 +26,15 @@ pub trait Source: Sync {
     /// The open connections for all volumes of the move.
     type Session: Send;
 
-    async fn connect(&self) -> Result<Self::Session, Fault>;
+    async fn connect(&self) -> Result<Self::Session, VolumeError>;
     /// Makes passes until another one would not shorten the last pass.
-    async fn catch_up(&self, session: &mut Self::Session) -> Result<(), Fault>;
+    async fn catch_up(&self, session: &mut Self::Session) -> Result<(), VolumeError>;
     /// Waits until a connection breaks.
-    async fn broken(&self, session: &mut Self::Session) -> Fault;
+    async fn broken(&self, session: &mut Self::Session) -> VolumeError;
     /// Makes the last pass. Fails if a container still uses a volume.
-    async fn finish(&self, session: Self::Session) -> Result<(), Fault>;
+    async fn finish(&self, session: Self::Session) -> Result<(), VolumeError>;
     /// Returns the names under which the data is kept. May be repeated.
-    async fn set_aside(&self) -> Result<Vec<String>, Fault>;
+    async fn retain_data(&self) -> Result<Vec<String>, VolumeError>;
     /// Writes the figures of the current session into `status`.
     fn progress(&self, status: &mut MoveStatus);
 }
@@ -50,7 +50,7 @@ pub async fn run(host: &impl Source, item: watch::Receiver<MoveItem>, status: &w
     let is_moved = item.borrow().phase() == MovePhase::Moved;
     if is_moved {
         status.send_modify(|status| host.progress(status));
-        clean_up(status, || host.set_aside()).await;
+        clean_up(status, || host.retain_data()).await;
     }
 }
 
@@ -69,9 +69,9 @@ async fn send(
     host: &impl Source,
     item: &watch::Receiver<MoveItem>,
     status: &watch::Sender<MoveStatus>,
-) -> Result<(), Fault> {
+) -> Result<(), VolumeError> {
     let mut last = String::new();
-    for _ in 0..MOST_BREAKS {
+    for _ in 0..MAX_BREAKS {
         let Some(session) = connect(host, item).await? else {
             return Ok(());
         };
@@ -84,20 +84,23 @@ async fn send(
                 return Ok(());
             }
             Ok(()) => last = "the target did not confirm the last pass".to_string(),
-            Err(fault) if fault.is_transient => last = fault.text,
-            Err(fault) => return Err(fault),
+            Err(error) if error.is_transient => last = error.text,
+            Err(error) => return Err(error),
         }
         tracing::info!(error = last, "a move of volumes connects again");
         status.send_modify(|status| status.is_ready = false);
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
-    Err(Fault::lasting(format!(
-        "the copy broke off {MOST_BREAKS} times: {last}"
+    Err(VolumeError::permanent(format!(
+        "the copy broke off {MAX_BREAKS} times: {last}"
     )))
 }
 
 /// `None`: the target has everything already.
-async fn connect<S: Source>(host: &S, item: &watch::Receiver<MoveItem>) -> Result<Option<S::Session>, Fault> {
+async fn connect<S: Source>(
+    host: &S,
+    item: &watch::Receiver<MoveItem>,
+) -> Result<Option<S::Session>, VolumeError> {
     let mut failing_since = None;
     loop {
         // The target may take long to pull images. If it dies meanwhile, the leader ends the move.
@@ -109,10 +112,12 @@ async fn connect<S: Source>(host: &S, item: &watch::Receiver<MoveItem>) -> Resul
         let began = Instant::now();
         match host.connect().await {
             Ok(session) => return Ok(Some(session)),
-            Err(fault) if fault.is_transient && failing_since.get_or_insert(began).elapsed() < PATIENCE => {
-                sleep(RETRY).await;
+            Err(error)
+                if error.is_transient && failing_since.get_or_insert(began).elapsed() < RETRY_TIMEOUT =>
+            {
+                sleep(RETRY_DELAY).await;
             }
-            Err(fault) => return Err(fault),
+            Err(error) => return Err(error),
         }
     }
 }
@@ -122,7 +127,7 @@ async fn copy<S: Source>(
     mut session: S::Session,
     item: &watch::Receiver<MoveItem>,
     status: &watch::Sender<MoveStatus>,
-) -> Result<(), Fault> {
+) -> Result<(), VolumeError> {
     let has_stopped = |item: &MoveItem| item.phase() == MovePhase::Sending;
     let is_last = || has_stopped(&item.borrow());
     while !is_last() {
@@ -133,7 +138,7 @@ async fn copy<S: Source>(
         });
         tokio::select! {
             () = until(item, has_stopped) => {}
-            fault = host.broken(&mut session) => return Err(fault),
+            error = host.broken(&mut session) => return Err(error),
             () = sleep(NEXT_PASS) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Finds a volume's data on this node, and changes it for a move: puts a copy in place, keeps old data aside, and undoes that. Data
+//! Finds a volume's data on this node, and changes it for a move: puts a copy in place, retains old data, and undoes that. Data
 //! of a Docker volume is kept in another Docker volume, and data of a folder in a folder beside it.
 //!
 //! Each function may be cut short at any point by a crash, and is then repeated. The only data that is ever deleted is a copy that was
@@ -13,16 +13,18 @@ use skep_plumbing::{FileContext, disk};
 use skep_swarm::core::folders::{check_path, is_folder, is_within};
 use skep_swarm::model::MoveItem;
 
-use super::fault::Fault;
+use super::error::VolumeError;
 use super::hazard::{leads_through_link, open_parent};
-use super::place::{Aside, Place, exists, folder_obstacle, has_data, is_on_other_mount, rename};
+use super::paths::{
+    Retained, VolumePaths, exists, failed_path_precondition, has_data, is_on_other_mount, rename,
+};
 use crate::common::Common;
 use crate::io::blocking::{blocking, in_place};
 use crate::io::docker::Engine;
 use crate::io::docker::volumes::is_local;
 use crate::volumes::marker;
 
-/// A Docker volume with data that was kept aside has this label. The value is the name of the original volume.
+/// A Docker volume with retained data has this label. The value is the name of the original volume.
 pub const KEPT_LABEL: &str = "skep.volume.kept";
 
 #[derive(Clone)]
@@ -62,17 +64,17 @@ impl Store {
     }
 
     /// Fails unless the other node has the same [`Store::root_uid`].
-    pub fn ensure_same_users(&self, root_uid: u32) -> Result<(), Fault> {
+    pub fn ensure_same_users(&self, root_uid: u32) -> Result<(), VolumeError> {
         let text =
             "Docker's userns-remap differs between the two nodes, so the files would have the wrong owners";
         if root_uid == self.root_uid() {
             Ok(())
         } else {
-            Err(Fault::lasting(text))
+            Err(VolumeError::permanent(text))
         }
     }
 
-    pub async fn find(&self, volume: &str) -> Result<Option<Found>, Fault> {
+    pub async fn find(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
         match is_folder(volume) {
             true => Ok(Some(Found {
                 live: PathBuf::from(volume),
@@ -84,7 +86,11 @@ impl Store {
     }
 
     /// Why a move can neither read nor replace the volume. The text follows the volume's name.
-    pub async fn obstacle(&self, volume: &str, found: &Found) -> Result<Option<String>, Fault> {
+    pub async fn failed_precondition(
+        &self,
+        volume: &str,
+        found: &Found,
+    ) -> Result<Option<String>, VolumeError> {
         if !found.is_local {
             return Ok(Some(
                 "has a driver or options that keep its data elsewhere".to_string(),
@@ -92,7 +98,7 @@ impl Store {
         }
         let docker = self.engine.info().await?.data_root;
         if is_folder(volume) {
-            if let Some(reason) = self.obstacle_of_folder(volume, &docker).await? {
+            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
                 return Ok(Some(reason));
             }
         } else if in_place(|| is_on_other_mount(&found.live, &docker.join("volumes")))? {
@@ -110,12 +116,16 @@ impl Store {
         }))
     }
 
-    async fn obstacle_of_folder(&self, volume: &str, docker: &Path) -> Result<Option<String>, Fault> {
+    async fn failed_folder_precondition(
+        &self,
+        volume: &str,
+        docker: &Path,
+    ) -> Result<Option<String>, VolumeError> {
         let folder = Path::new(volume);
         if check_path(volume).is_err() {
             return Ok(Some("is not a folder that may be moved".to_string()));
         }
-        if let Some(reason) = in_place(|| folder_obstacle(folder, &[docker, &self.state_dir]))? {
+        if let Some(reason) = in_place(|| failed_path_precondition(folder, &[docker, &self.state_dir]))? {
             return Ok(Some(reason));
         }
         if in_place(|| is_on_other_mount(folder, folder.parent().unwrap_or(folder)))? {
@@ -134,22 +144,22 @@ impl Store {
     }
 
     /// Finds a volume that the move may read or replace.
-    pub async fn checked(&self, volume: &str) -> Result<Option<Found>, Fault> {
+    pub async fn checked(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
         let Some(found) = self.find(volume).await? else {
             return Ok(None);
         };
-        match self.obstacle(volume, &found).await? {
-            Some(reason) => Err(Fault::lasting(format!("{volume} {reason}"))),
+        match self.failed_precondition(volume, &found).await? {
+            Some(reason) => Err(VolumeError::permanent(format!("{volume} {reason}"))),
             None => Ok(Some(found)),
         }
     }
 
     /// Finds a volume that a backup may read, and work beside. Unlike a move, a backup need not stop containers or rename the data.
-    pub async fn readable(&self, volume: &str) -> Result<Option<Found>, Fault> {
+    pub async fn readable(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
         if is_folder(volume) {
             let docker = self.engine.info().await?.data_root;
-            if let Some(reason) = self.obstacle_of_folder(volume, &docker).await? {
-                return Err(Fault::lasting(format!("{volume} {reason}")));
+            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
+                return Err(VolumeError::permanent(format!("{volume} {reason}")));
             }
         }
         self.find(volume).await
@@ -160,7 +170,7 @@ impl Store {
         &self,
         volume: &str,
         labels: HashMap<String, String>,
-    ) -> Result<PathBuf, Fault> {
+    ) -> Result<PathBuf, VolumeError> {
         match self.checked(volume).await? {
             Some(found) => Ok(found.live),
             None => Ok(self.engine.create_volume(volume, labels).await?.mountpoint.into()),
@@ -168,9 +178,9 @@ impl Store {
     }
 
     /// Fails if any running container has mounted the folder.
-    pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), Fault> {
+    pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), VolumeError> {
         match self.engine.mounters(live).await?.first() {
-            Some(mounter) => Err(Fault::lasting(format!(
+            Some(mounter) => Err(VolumeError::permanent(format!(
                 "the container {} uses {volume}",
                 mounter.name
             ))),
@@ -179,23 +189,26 @@ impl Store {
     }
 
     /// The move's volumes that this node has.
-    pub async fn places<'a>(&self, item: &'a MoveItem) -> Result<Vec<(&'a str, Place)>, Fault> {
-        let mut places = Vec::new();
+    pub async fn all_paths<'a>(
+        &self,
+        item: &'a MoveItem,
+    ) -> Result<Vec<(&'a str, VolumePaths)>, VolumeError> {
+        let mut all_paths = Vec::new();
         for (number, volume) in item.volumes.iter().enumerate() {
             if let Some(found) = self.find(volume).await? {
-                places.push((volume.as_str(), Place::new(found.live, &item.id, number)));
+                all_paths.push((volume.as_str(), VolumePaths::new(found.live, &item.id, number)));
             }
         }
-        Ok(places)
+        Ok(all_paths)
     }
 
     /// Makes the folder that receives a volume on the target, and returns it. `labels` are for a Docker volume that is new.
-    pub async fn make_room(
+    pub async fn create_incoming(
         &self,
         item: &MoveItem,
         volume: &str,
         labels: HashMap<String, String>,
-    ) -> Result<PathBuf, Fault> {
+    ) -> Result<PathBuf, VolumeError> {
         let (live, is_new) = match self.checked(volume).await? {
             Some(found) => (found.live, false),
             None => (
@@ -209,98 +222,100 @@ impl Store {
             .iter()
             .position(|name| name == volume)
             .unwrap_or_default();
-        let place = Place::new(live, &item.id, number);
+        let paths = VolumePaths::new(live, &item.id, number);
         in_place(|| {
             // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
-            let parent = place.work.parent().unwrap_or(&place.work);
+            let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
-            disk::make_folder(&place.incoming()).on_file("create", place.incoming())?;
+            disk::make_folder(&paths.incoming()).on_file("create", paths.incoming())?;
             if is_new {
-                disk::replace(&place.created(), b"").on_file("write", place.created())?;
+                disk::replace(&paths.created(), b"").on_file("write", paths.created())?;
             }
-            Ok(place.incoming())
+            Ok(paths.incoming())
         })
     }
 
     /// Whether the target has received all volumes.
-    pub async fn has_all(&self, item: &MoveItem) -> Result<bool, Fault> {
+    pub async fn has_all(&self, item: &MoveItem) -> Result<bool, VolumeError> {
         let mut marked = 0;
-        for (_, place) in self.places(item).await? {
-            marked += usize::from(in_place(|| exists(&place.complete()))?);
+        for (_, paths) in self.all_paths(item).await? {
+            marked += usize::from(in_place(|| exists(&paths.complete()))?);
         }
         Ok(marked == item.volumes.len())
     }
 
     /// Puts the received copies in place. All marks are written before the first rename, so [`Store::has_all`] is true from then on.
-    pub async fn install(&self, item: &MoveItem) -> Result<(), Fault> {
-        let places = self.places(item).await?;
-        if places.len() < item.volumes.len() {
-            return Err(Fault::lasting("somebody has removed a volume during the move"));
+    pub async fn install(&self, item: &MoveItem) -> Result<(), VolumeError> {
+        let all_paths = self.all_paths(item).await?;
+        if all_paths.len() < item.volumes.len() {
+            return Err(VolumeError::permanent(
+                "somebody has removed a volume during the move",
+            ));
         }
-        for (volume, place) in &places {
-            in_place(|| ensure_plain_mounts(item, volume, place))?;
+        for (volume, paths) in &all_paths {
+            in_place(|| ensure_plain_mounts(item, volume, paths))?;
         }
-        for (_, place) in &places {
-            in_place(|| disk::replace(&place.complete(), b"")).on_file("write", place.complete())?;
+        for (_, paths) in &all_paths {
+            in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
         }
-        for (volume, place) in &places {
-            if !in_place(|| place.is_installed())? {
-                self.ensure_unused(volume, &place.live).await?;
-                self.keep(volume, &place.live, &Aside::Replaced.name(volume, item))
+        for (volume, paths) in &all_paths {
+            if !in_place(|| paths.is_installed())? {
+                self.ensure_unused(volume, &paths.live).await?;
+                self.keep(volume, &paths.live, &Retained::Replaced.name(volume, item))
                     .await?;
-                in_place(|| rename(&place.incoming(), &place.live))?;
+                in_place(|| rename(&paths.incoming(), &paths.live))?;
             }
         }
         Ok(())
     }
 
     /// Removes the target's work folders. After a failed move, first puts back what the target had before.
-    pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, Fault> {
-        for (volume, place) in self.places(item).await? {
-            if !in_place(|| exists(&place.work))? {
+    pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, VolumeError> {
+        for (volume, paths) in self.all_paths(item).await? {
+            if !in_place(|| exists(&paths.work))? {
                 continue;
             }
             if !is_moved {
-                self.undo(item, volume, &place).await?;
+                self.undo(item, volume, &paths).await?;
             }
-            let is_needless = !is_moved && in_place(|| exists(&place.created()))?;
-            let work = place.work.clone();
+            let is_needless = !is_moved && in_place(|| exists(&paths.created()))?;
+            let work = paths.work.clone();
             blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
             if is_needless {
                 self.remove_if_empty(volume).await?;
             }
         }
-        self.kept(item, &[Aside::Replaced, Aside::Unused]).await
+        self.kept(item, &[Retained::Replaced, Retained::Unused]).await
     }
 
-    async fn undo(&self, item: &MoveItem, volume: &str, place: &Place) -> Result<(), Fault> {
+    async fn undo(&self, item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
         // The copy is kept, because a task may have written to it if the managers were restored from an old backup.
-        if in_place(|| place.is_installed())? {
-            self.ensure_unused(volume, &place.live).await?;
-            self.keep(volume, &place.live, &Aside::Unused.name(volume, item))
+        if in_place(|| paths.is_installed())? {
+            self.ensure_unused(volume, &paths.live).await?;
+            self.keep(volume, &paths.live, &Retained::Unused.name(volume, item))
                 .await?;
         }
-        in_place(|| disk::remove(&place.complete())).on_file("remove", place.complete())?;
-        let replaced = Aside::Replaced.name(volume, item);
+        in_place(|| disk::remove(&paths.complete())).on_file("remove", paths.complete())?;
+        let replaced = Retained::Replaced.name(volume, item);
         if let Some(folder) = self.with_data(&replaced).await? {
-            in_place(|| rename(&folder, &place.live))?;
+            in_place(|| rename(&folder, &paths.live))?;
         }
         self.remove_if_empty(&replaced).await?;
-        restore_folder(volume, &place.live)
+        restore_folder(volume, &paths.live)
     }
 
     /// Takes the source's data out of the reach of tasks.
-    pub async fn set_aside(&self, item: &MoveItem) -> Result<Vec<String>, Fault> {
-        let reason = if item.copy_id.is_some() {
-            Aside::Newer
+    pub async fn retain_data(&self, item: &MoveItem) -> Result<Vec<String>, VolumeError> {
+        let reason = if item.replication_id.is_some() {
+            Retained::Newer
         } else {
-            Aside::Moved
+            Retained::Moved
         };
-        for (volume, place) in self.places(item).await? {
+        for (volume, paths) in self.all_paths(item).await? {
             let name = reason.name(volume, item);
             if self.with_data(&name).await?.is_none() {
-                self.ensure_unused(volume, &place.live).await?;
-                self.keep(volume, &place.live, &name).await?;
+                self.ensure_unused(volume, &paths.live).await?;
+                self.keep(volume, &paths.live, &name).await?;
             }
             self.remove_if_empty(volume).await?;
         }
@@ -309,7 +324,7 @@ impl Store {
 
     /// Renames the data in `live`, if there is any, into the volume or folder `name`. Removes the marker first, so that
     /// whatever comes into `live` next is not taken for this data.
-    pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), Fault> {
+    pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
         in_place(|| marker::remove(volume, live))?;
         if !in_place(|| has_data(live))? {
             return Ok(());
@@ -323,7 +338,7 @@ impl Store {
     }
 
     /// The folder of this volume, if there is data in it.
-    pub async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, Fault> {
+    pub async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, VolumeError> {
         match self.find(volume).await? {
             Some(found) if in_place(|| has_data(&found.live))? => Ok(Some(found.live)),
             _ => Ok(None),
@@ -331,7 +346,7 @@ impl Store {
     }
 
     /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it, because they hold the logs.
-    async fn remove_if_empty(&self, volume: &str) -> Result<(), Fault> {
+    async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
         let Some(found) = self.find(volume).await?.filter(|_| !is_folder(volume)) else {
             return Ok(());
         };
@@ -342,7 +357,7 @@ impl Store {
         Ok(())
     }
 
-    async fn kept(&self, item: &MoveItem, reasons: &[Aside]) -> Result<Vec<String>, Fault> {
+    async fn kept(&self, item: &MoveItem, reasons: &[Retained]) -> Result<Vec<String>, VolumeError> {
         let mut kept = Vec::new();
         for volume in &item.volumes {
             for reason in reasons {
@@ -355,13 +370,13 @@ impl Store {
 }
 
 /// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a task any folder of this host.
-fn ensure_plain_mounts(item: &MoveItem, volume: &str, place: &Place) -> Result<(), Fault> {
-    if !exists(&place.incoming())? {
+fn ensure_plain_mounts(item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
+    if !exists(&paths.incoming())? {
         return Ok(());
     }
     for path in item.needed_paths.iter().filter(|path| is_within(path, volume)) {
-        if leads_through_link(&place.incoming(), &path[volume.len()..])? {
-            return Err(Fault::lasting(format!(
+        if leads_through_link(&paths.incoming(), &path[volume.len()..])? {
+            return Err(VolumeError::permanent(format!(
                 "a task mounts {path}, which leads through a symbolic link"
             )));
         }
@@ -370,7 +385,7 @@ fn ensure_plain_mounts(item: &MoveItem, volume: &str, place: &Place) -> Result<(
 }
 
 /// Docker expects the folder of each of its volumes to exist. A labelled folder stays away, so that a task cannot start on it.
-fn restore_folder(volume: &str, live: &Path) -> Result<(), Fault> {
+fn restore_folder(volume: &str, live: &Path) -> Result<(), VolumeError> {
     if !is_folder(volume) {
         in_place(|| fs::create_dir_all(live)).on_file("create", live)?;
     }

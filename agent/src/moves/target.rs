@@ -10,7 +10,7 @@ use skep_swarm::model::{MoveItem, MovePhase, MoveStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use super::fault::{Fault, PATIENCE, RETRY, clean_up, until, until_decided};
+use super::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 
 /// The outside world of the target.
 #[async_trait]
@@ -19,19 +19,19 @@ pub trait Target: Sync {
     type Connection: Send;
 
     /// Checks that the tasks can start here, and pulls their images.
-    async fn prepare(&self) -> Result<(), Fault>;
+    async fn prepare(&self) -> Result<(), VolumeError>;
     /// Whether an earlier run of the agent has received everything.
-    async fn has_all(&self) -> Result<bool, Fault>;
+    async fn has_all(&self) -> Result<bool, VolumeError>;
     /// Returns the TCP port, and the connections with the numbers of their volumes. Listening ends when the receiver is dropped.
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
     /// Succeeds only after the source's last pass, with the data on disk.
-    async fn receive(&self, connection: Self::Connection) -> Result<(), Fault>;
+    async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
     /// For a fail-over: takes the data from this node's copy instead. May be repeated.
-    async fn unpack(&self, copy_id: &str) -> Result<(), Fault>;
+    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
     /// Records that everything was received, and puts the copies in place. May be repeated.
-    async fn install(&self) -> Result<(), Fault>;
-    /// After a failed move, puts back what was there before. Returns the names of data that is kept aside. May be repeated.
-    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, Fault>;
+    async fn install(&self) -> Result<(), VolumeError>;
+    /// After a failed move, puts back what was there before. Returns the names of retained data. May be repeated.
+    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError>;
 }
 
 pub async fn run(host: &impl Target, item: watch::Receiver<MoveItem>, status: &watch::Sender<MoveStatus>) {
@@ -44,12 +44,16 @@ async fn take(
     host: &impl Target,
     item: &watch::Receiver<MoveItem>,
     status: &watch::Sender<MoveStatus>,
-) -> Result<(), Fault> {
-    if !patiently(|| host.has_all()).await? {
-        patiently(|| host.prepare()).await?;
-        let MoveItem { volumes, copy_id, .. } = item.borrow().clone();
-        if let Some(copy_id) = copy_id {
-            patiently(|| host.unpack(&copy_id)).await?;
+) -> Result<(), VolumeError> {
+    if !with_retries(|| host.has_all()).await? {
+        with_retries(|| host.prepare()).await?;
+        let MoveItem {
+            volumes,
+            replication_id,
+            ..
+        } = item.borrow().clone();
+        if let Some(replication_id) = replication_id {
+            with_retries(|| host.unpack(&replication_id)).await?;
         } else {
             let (port, connections) = host.listen().await;
             status.send_modify(|status| (status.is_ready, status.port) = (true, port.into()));
@@ -58,31 +62,33 @@ async fn take(
     }
     // The source may hear of this phase sooner than the target does.
     until(item, |item| item.phase() == MovePhase::Sending).await;
-    patiently(|| host.install()).await?;
+    with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);
     Ok(())
 }
 
-/// Repeats a step while its fault may pass. For example, Docker may still be starting after a reboot.
-async fn patiently<T, F: Future<Output = Result<T, Fault>>>(step: impl Fn() -> F) -> Result<T, Fault> {
+/// Repeats a step while its error is transient. For example, Docker may still be starting after a reboot.
+async fn with_retries<T, F: Future<Output = Result<T, VolumeError>>>(
+    step: impl Fn() -> F,
+) -> Result<T, VolumeError> {
     let began = Instant::now();
     loop {
         match step().await {
-            Err(fault) if fault.is_transient && began.elapsed() < PATIENCE => {}
+            Err(error) if error.is_transient && began.elapsed() < RETRY_TIMEOUT => {}
             other => return other,
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-type Sessions<'a> = Vec<Option<BoxFuture<'a, Result<(), Fault>>>>;
+type Sessions<'a> = Vec<Option<BoxFuture<'a, Result<(), VolumeError>>>>;
 
 /// Ends when the newest connection for each volume has delivered a last pass. A new connection replaces the volume's old connection.
 async fn receive_all<T: Target>(
     host: &T,
     mut connections: mpsc::Receiver<(usize, T::Connection)>,
     count: usize,
-) -> Result<(), Fault> {
+) -> Result<(), VolumeError> {
     let mut sessions: Sessions = (0..count).map(|_| None).collect();
     let mut is_complete = vec![false; count];
     while is_complete.contains(&false) {
@@ -93,8 +99,8 @@ async fn receive_all<T: Target>(
             }
             (number, result) = next_end(&mut sessions) => match result {
                 Ok(()) => is_complete[number] = true,
-                Err(fault) if fault.is_transient => tracing::info!(error = fault.text, "a move of volumes waits for its source"),
-                Err(fault) => return Err(fault),
+                Err(error) if error.is_transient => tracing::info!(error = error.text, "a move of volumes waits for its source"),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -102,7 +108,7 @@ async fn receive_all<T: Target>(
 }
 
 /// Runs all sessions until one ends, and removes that session.
-async fn next_end(sessions: &mut Sessions<'_>) -> (usize, Result<(), Fault>) {
+async fn next_end(sessions: &mut Sessions<'_>) -> (usize, Result<(), VolumeError>) {
     poll_fn(|context| {
         for (number, session) in sessions.iter_mut().enumerate() {
             if let Some(Poll::Ready(result)) = session.as_mut().map(|session| session.as_mut().poll(context))

@@ -12,29 +12,29 @@ use skep_swarm::model::{MoveItem, MovePhase, MoveStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::fault::{Fault, PATIENCE};
-use super::source::{self, CONFIRMATION, MOST_BREAKS, NEXT_PASS, Source};
+use super::error::{RETRY_TIMEOUT, VolumeError};
+use super::source::{self, CONFIRMATION, MAX_BREAKS, NEXT_PASS, Source};
 use super::target::{self, Target};
 
 const MOMENT: Duration = Duration::from_millis(10);
 
 /// The test sends how a session ends.
-type Connection = oneshot::Receiver<Result<(), Fault>>;
+type Connection = oneshot::Receiver<Result<(), VolumeError>>;
 
-/// Logs each step. A step succeeds unless the test has queued a fault for it.
+/// Logs each step. A step succeeds unless the test has queued an error for it.
 #[derive(Default)]
 struct Script {
     steps: Mutex<Vec<&'static str>>,
-    faults: Mutex<VecDeque<(&'static str, Fault)>>,
+    errors: Mutex<VecDeque<(&'static str, VolumeError)>>,
     has_all: bool,
     arrivals: Mutex<Option<mpsc::Sender<(usize, Connection)>>>,
 }
 
 impl Script {
-    fn step(&self, name: &'static str) -> Result<(), Fault> {
+    fn step(&self, name: &'static str) -> Result<(), VolumeError> {
         self.steps.lock().push(name);
-        let fault = self.faults.lock().pop_front_if(|(step, _)| *step == name);
-        fault.map_or(Ok(()), |(_, fault)| Err(fault))
+        let error = self.errors.lock().pop_front_if(|(step, _)| *step == name);
+        error.map_or(Ok(()), |(_, error)| Err(error))
     }
 }
 
@@ -42,30 +42,30 @@ impl Script {
 impl Source for Script {
     type Session = ();
 
-    async fn connect(&self) -> Result<(), Fault> {
+    async fn connect(&self) -> Result<(), VolumeError> {
         self.step("connect")
     }
 
-    async fn catch_up(&self, (): &mut ()) -> Result<(), Fault> {
+    async fn catch_up(&self, (): &mut ()) -> Result<(), VolumeError> {
         self.step("catch up")
     }
 
-    async fn broken(&self, (): &mut ()) -> Fault {
+    async fn broken(&self, (): &mut ()) -> VolumeError {
         loop {
-            let fault = self.faults.lock().pop_front_if(|(step, _)| *step == "broken");
-            match fault {
-                Some((_, fault)) => return fault,
+            let error = self.errors.lock().pop_front_if(|(step, _)| *step == "broken");
+            match error {
+                Some((_, error)) => return error,
                 None => sleep(MOMENT / 2).await,
             }
         }
     }
 
-    async fn finish(&self, (): ()) -> Result<(), Fault> {
+    async fn finish(&self, (): ()) -> Result<(), VolumeError> {
         self.step("finish")
     }
 
-    async fn set_aside(&self) -> Result<Vec<String>, Fault> {
-        self.step("set aside").map(|()| vec!["old".to_string()])
+    async fn retain_data(&self) -> Result<Vec<String>, VolumeError> {
+        self.step("retain data").map(|()| vec!["old".to_string()])
     }
 
     fn progress(&self, _: &mut MoveStatus) {}
@@ -75,11 +75,11 @@ impl Source for Script {
 impl Target for Script {
     type Connection = Connection;
 
-    async fn prepare(&self) -> Result<(), Fault> {
+    async fn prepare(&self) -> Result<(), VolumeError> {
         self.step("prepare")
     }
 
-    async fn has_all(&self) -> Result<bool, Fault> {
+    async fn has_all(&self) -> Result<bool, VolumeError> {
         Ok(self.has_all)
     }
 
@@ -89,61 +89,61 @@ impl Target for Script {
         (7, connections)
     }
 
-    async fn receive(&self, connection: Connection) -> Result<(), Fault> {
+    async fn receive(&self, connection: Connection) -> Result<(), VolumeError> {
         connection.await.unwrap()
     }
 
-    async fn unpack(&self, _: &str) -> Result<(), Fault> {
-        Err(Fault::lasting("there is no copy"))
+    async fn unpack(&self, _: &str) -> Result<(), VolumeError> {
+        Err(VolumeError::permanent("there is no copy"))
     }
 
-    async fn install(&self) -> Result<(), Fault> {
+    async fn install(&self) -> Result<(), VolumeError> {
         self.step("install")
     }
 
-    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, Fault> {
+    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError> {
         self.step(if is_moved { "clean up" } else { "undo" })
             .map(|()| Vec::new())
     }
 }
 
 /// The running part of a move on one node.
-struct Part {
+struct Participant {
     script: Arc<Script>,
     item: watch::Sender<MoveItem>,
     status: watch::Sender<MoveStatus>,
 }
 
-impl Part {
-    fn start(is_source: bool, phase: MovePhase, script: Script) -> Part {
+impl Participant {
+    fn start(is_source: bool, phase: MovePhase, script: Script) -> Participant {
         let (item, seen) = watch::channel(MoveItem {
             phase: phase as i32,
             volumes: vec!["a".into(), "b".into()],
             ..MoveItem::default()
         });
         let (script, status) = (Arc::new(script), watch::Sender::default());
-        let (host, told) = (script.clone(), status.clone());
+        let (host, reported) = (script.clone(), status.clone());
         tokio::spawn(async move {
             match is_source {
-                true => source::run(&*host, seen, &told).await,
-                false => target::run(&*host, seen, &told).await,
+                true => source::run(&*host, seen, &reported).await,
+                false => target::run(&*host, seen, &reported).await,
             }
         });
-        Part { script, item, status }
+        Participant { script, item, status }
     }
 
     /// A source whose target is ready.
-    fn source(phase: MovePhase) -> Part {
-        let part = Part::start(true, phase, Script::default());
-        part.item.send_modify(|item| item.target.is_ready = true);
-        part
+    fn source(phase: MovePhase) -> Participant {
+        let participant = Participant::start(true, phase, Script::default());
+        participant.item.send_modify(|item| item.target.is_ready = true);
+        participant
     }
 
-    fn fail(&self, step: &'static str, times: usize, fault: &Fault) {
+    fn fail(&self, step: &'static str, times: usize, error: &VolumeError) {
         self.script
-            .faults
+            .errors
             .lock()
-            .extend(vec![(step, fault.clone()); times]);
+            .extend(vec![(step, error.clone()); times]);
     }
 
     fn enter(&self, phase: MovePhase) {
@@ -165,7 +165,7 @@ impl Part {
     }
 
     /// The source connects for a volume.
-    fn arrive(&self, number: usize) -> oneshot::Sender<Result<(), Fault>> {
+    fn arrive(&self, number: usize) -> oneshot::Sender<Result<(), VolumeError>> {
         let (end, connection) = oneshot::channel();
         let arrivals = self.script.arrivals.lock();
         arrivals.as_ref().unwrap().try_send((number, connection)).unwrap();
@@ -174,30 +174,32 @@ impl Part {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_source_finishes_only_after_the_stop_and_sets_aside_only_after_the_decision() {
-    let part = Part::start(true, MovePhase::Copying, Script::default());
+async fn the_source_finishes_only_after_the_stop_and_retains_data_only_after_the_decision() {
+    let participant = Participant::start(true, MovePhase::Copying, Script::default());
     assert!(
-        part.after(10 * PATIENCE).await.is_empty(),
+        participant.after(10 * RETRY_TIMEOUT).await.is_empty(),
         "the target pulls an image"
     );
-    part.item.send_modify(|item| item.target.is_ready = true);
-    assert_eq!(part.steps().await, ["connect", "catch up"]);
-    assert!(part.status().is_ready);
-    part.enter(MovePhase::Stopping);
-    assert_eq!(part.after(NEXT_PASS).await, ["catch up"]);
-    part.enter(MovePhase::Sending);
-    assert_eq!(part.steps().await, ["finish"]);
-    part.item.send_modify(|item| item.target.is_complete = true);
-    assert!(part.after(10 * PATIENCE).await.is_empty());
-    part.fail("set aside", 2, &Fault::lasting("in use"));
-    part.enter(MovePhase::Moved);
-    assert_eq!(part.steps().await, ["set aside"]);
+    participant.item.send_modify(|item| item.target.is_ready = true);
+    assert_eq!(participant.steps().await, ["connect", "catch up"]);
+    assert!(participant.status().is_ready);
+    participant.enter(MovePhase::Stopping);
+    assert_eq!(participant.after(NEXT_PASS).await, ["catch up"]);
+    participant.enter(MovePhase::Sending);
+    assert_eq!(participant.steps().await, ["finish"]);
+    participant
+        .item
+        .send_modify(|item| item.target.is_complete = true);
+    assert!(participant.after(10 * RETRY_TIMEOUT).await.is_empty());
+    participant.fail("retain data", 2, &VolumeError::permanent("in use"));
+    participant.enter(MovePhase::Moved);
+    assert_eq!(participant.steps().await, ["retain data"]);
     assert_eq!(
-        (part.status().is_done, part.status().error.as_str()),
+        (participant.status().is_done, participant.status().error.as_str()),
         (false, "in use")
     );
-    assert_eq!(part.after(PATIENCE).await, ["set aside"; 2]);
-    let status = part.status();
+    assert_eq!(participant.after(RETRY_TIMEOUT).await, ["retain data"; 2]);
+    let status = participant.status();
     assert!(
         status.is_done && status.error.is_empty() && status.kept == ["old"],
         "{status:?}"
@@ -206,89 +208,98 @@ async fn the_source_finishes_only_after_the_stop_and_sets_aside_only_after_the_d
 
 #[tokio::test(start_paused = true)]
 async fn the_source_keeps_its_data_when_the_move_fails() {
-    let part = Part::source(MovePhase::Sending);
-    assert_eq!(part.steps().await, ["connect", "finish"]);
-    part.enter(MovePhase::Failed);
-    assert!(part.after(10 * PATIENCE).await.is_empty());
+    let participant = Participant::source(MovePhase::Sending);
+    assert_eq!(participant.steps().await, ["connect", "finish"]);
+    participant.enter(MovePhase::Failed);
+    assert!(participant.after(10 * RETRY_TIMEOUT).await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_source_repeats_a_last_pass_that_the_target_never_confirmed() {
-    let part = Part::source(MovePhase::Sending);
-    assert_eq!(part.steps().await, ["connect", "finish"]);
+    let participant = Participant::source(MovePhase::Sending);
+    assert_eq!(participant.steps().await, ["connect", "finish"]);
     assert_eq!(
-        part.after(CONFIRMATION + Duration::from_secs(2)).await,
+        participant.after(CONFIRMATION + Duration::from_secs(2)).await,
         ["connect", "finish"]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_source_outlasts_a_restart_of_the_target_but_not_its_absence() {
-    let part = Part::source(MovePhase::Copying);
-    part.steps().await;
-    let away = Fault::transient("no connection");
-    part.fail("broken", 1, &away);
-    part.fail("connect", 5, &away);
-    part.steps().await;
-    assert!(!part.status().is_ready, "the tasks must not stop now");
-    assert!(part.after(PATIENCE).await.contains(&"catch up"));
-    assert!(part.status().is_ready && part.status().error.is_empty());
-    part.fail("broken", 1, &away);
-    part.fail("connect", 1000, &away);
-    part.after(PATIENCE - Duration::from_secs(1)).await;
-    assert_eq!(part.status().error, "");
-    part.after(Duration::from_secs(5)).await;
-    assert_eq!(part.status().error, "no connection");
+    let participant = Participant::source(MovePhase::Copying);
+    participant.steps().await;
+    let away = VolumeError::transient("no connection");
+    participant.fail("broken", 1, &away);
+    participant.fail("connect", 5, &away);
+    participant.steps().await;
+    assert!(!participant.status().is_ready, "the tasks must not stop now");
+    assert!(participant.after(RETRY_TIMEOUT).await.contains(&"catch up"));
+    assert!(participant.status().is_ready && participant.status().error.is_empty());
+    participant.fail("broken", 1, &away);
+    participant.fail("connect", 1000, &away);
+    participant.after(RETRY_TIMEOUT - Duration::from_secs(1)).await;
+    assert_eq!(participant.status().error, "");
+    participant.after(Duration::from_secs(5)).await;
+    assert_eq!(participant.status().error, "no connection");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_source_gives_up_on_a_lasting_fault_and_on_connections_that_keep_breaking() {
-    for (fault, tries) in [(Fault::lasting("why"), 1), (Fault::transient("why"), MOST_BREAKS)] {
-        let part = Part::source(MovePhase::Sending);
-        part.fail("finish", 1000, &fault);
+async fn the_source_gives_up_on_a_permanent_error_and_on_connections_that_keep_breaking() {
+    for (error, tries) in [
+        (VolumeError::permanent("why"), 1),
+        (VolumeError::transient("why"), MAX_BREAKS),
+    ] {
+        let participant = Participant::source(MovePhase::Sending);
+        participant.fail("finish", 1000, &error);
         assert_eq!(
-            part.after(10 * PATIENCE).await,
+            participant.after(10 * RETRY_TIMEOUT).await,
             ["connect", "finish"].repeat(tries)
         );
-        assert!(part.status().error.ends_with("why"));
+        assert!(participant.status().error.ends_with("why"));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_target_installs_only_when_the_newest_session_of_each_volume_has_finished() {
-    let part = Part::start(false, MovePhase::Sending, Script::default());
-    part.fail("prepare", 1, &Fault::transient("Docker starts"));
-    assert_eq!(part.after(PATIENCE).await, ["prepare"; 2]);
-    assert_eq!((part.status().is_ready, part.status().port), (true, 7));
-    part.arrive(0).send(Ok(())).unwrap();
-    let old = part.arrive(1);
-    part.steps().await;
+    let participant = Participant::start(false, MovePhase::Sending, Script::default());
+    participant.fail("prepare", 1, &VolumeError::transient("Docker starts"));
+    assert_eq!(participant.after(RETRY_TIMEOUT).await, ["prepare"; 2]);
+    assert_eq!(
+        (participant.status().is_ready, participant.status().port),
+        (true, 7)
+    );
+    participant.arrive(0).send(Ok(())).unwrap();
+    let old = participant.arrive(1);
+    participant.steps().await;
     // The source has restarted. Its new session may change the first volume again.
-    let (first, second) = (part.arrive(0), part.arrive(1));
-    part.steps().await;
+    let (first, second) = (participant.arrive(0), participant.arrive(1));
+    participant.steps().await;
     assert!(old.is_closed());
     second.send(Ok(())).unwrap();
-    first.send(Err(Fault::transient("it broke"))).unwrap();
-    assert!(part.after(10 * PATIENCE).await.is_empty() && !part.status().is_complete);
-    part.arrive(0).send(Ok(())).unwrap();
-    assert_eq!(part.steps().await, ["install"]);
-    assert!(part.status().is_complete && !part.status().is_done);
-    part.enter(MovePhase::Moved);
-    assert_eq!(part.steps().await, ["clean up"]);
-    assert!(part.status().is_done);
+    first.send(Err(VolumeError::transient("it broke"))).unwrap();
+    assert!(participant.after(10 * RETRY_TIMEOUT).await.is_empty() && !participant.status().is_complete);
+    participant.arrive(0).send(Ok(())).unwrap();
+    assert_eq!(participant.steps().await, ["install"]);
+    assert!(participant.status().is_complete && !participant.status().is_done);
+    participant.enter(MovePhase::Moved);
+    assert_eq!(participant.steps().await, ["clean up"]);
+    assert!(participant.status().is_done);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_target_reports_a_full_disk_and_cleans_up_when_the_leader_agrees() {
-    let part = Part::start(false, MovePhase::Copying, Script::default());
-    part.steps().await;
-    let other = part.arrive(1);
-    part.steps().await;
-    part.arrive(0).send(Err(Fault::lasting("full"))).unwrap();
-    assert!(part.after(PATIENCE).await.is_empty() && other.is_closed());
-    assert_eq!(part.status().error, "full");
-    part.enter(MovePhase::Failed);
-    assert_eq!(part.steps().await, ["undo"]);
+    let participant = Participant::start(false, MovePhase::Copying, Script::default());
+    participant.steps().await;
+    let other = participant.arrive(1);
+    participant.steps().await;
+    participant
+        .arrive(0)
+        .send(Err(VolumeError::permanent("full")))
+        .unwrap();
+    assert!(participant.after(RETRY_TIMEOUT).await.is_empty() && other.is_closed());
+    assert_eq!(participant.status().error, "full");
+    participant.enter(MovePhase::Failed);
+    assert_eq!(participant.steps().await, ["undo"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -305,7 +316,9 @@ async fn a_target_that_restarts_goes_on_from_its_disk_and_the_phase() {
             ..Script::default()
         };
         assert_eq!(
-            Part::start(false, phase, script).after(PATIENCE).await,
+            Participant::start(false, phase, script)
+                .after(RETRY_TIMEOUT)
+                .await,
             steps,
             "{phase:?}"
         );
@@ -328,8 +341,8 @@ async fn the_newest_status_is_sent_until_a_manager_has_it() {
     }));
     sleep(MOMENT).await;
     status.send_modify(|status| status.port = 1);
-    sleep(PATIENCE).await;
+    sleep(RETRY_TIMEOUT).await;
     status.send_modify(|status| status.port = 2);
-    sleep(PATIENCE).await;
+    sleep(RETRY_TIMEOUT).await;
     assert_eq!(*sent.lock(), [0, 1, 1, 2]);
 }

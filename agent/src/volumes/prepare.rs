@@ -1,7 +1,7 @@
 //! Gives a task's volumes the data that the managers expect, before the task's container is created and before it starts. Also says
 //! when a task must wait for a restore. The reconciler calls both.
 //!
-//! Nothing is deleted: other data under a volume's name is kept aside. The work may be given up at any step, because its task is gone
+//! Nothing is deleted: other data under a volume's name is retained. The work may be given up at any step, because its task is gone
 //! or the agent ends. The marker is written last, so the next attempt begins again. [`Preparer::sweep`] removes what was fetched.
 
 use std::collections::BTreeMap;
@@ -22,19 +22,19 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 
 use super::verify::{inspect, mark};
-use crate::backups::order::{Work, order};
+use crate::backups::client::{Work, run_worker};
 use crate::backups::scratch::{Scratch, ensure_plain_mounts};
 use crate::io::blocking::in_place;
-use crate::moves::fault::Fault;
-use crate::moves::place::{Aside, rename};
+use crate::moves::error::VolumeError;
+use crate::moves::paths::{Retained, rename};
 use crate::moves::store::Store;
 
 /// The pause after a download that failed. Each attempt may cost money.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-const SWEEP_AGAIN: Duration = Duration::from_secs(10);
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// When the last download of a volume failed, and why.
-type Failure = Option<(Instant, Fault)>;
+type Failure = Option<(Instant, VolumeError)>;
 
 pub struct Preparer {
     store: Store,
@@ -70,9 +70,10 @@ pub fn swap_in_the_way(items: &Items, task_id: &str) -> Option<String> {
     Some(format!("waiting for the restore of {volume}"))
 }
 
-fn repository(items: &Items) -> Result<&RepositoryItem, Fault> {
+fn repository(items: &Items) -> Result<&RepositoryItem, VolumeError> {
     let repository = items.repositories.values().next();
-    repository.ok_or_else(|| Fault::transient("only managers know the repository, and none is reachable"))
+    repository
+        .ok_or_else(|| VolumeError::transient("only managers know the repository, and none is reachable"))
 }
 
 impl Preparer {
@@ -88,21 +89,21 @@ impl Preparer {
     /// Removes the work folders of downloads that were given up: at once, and after each download. Runs for ever.
     pub async fn sweep(&self) {
         loop {
-            let warn = |fault: &Fault| {
+            let warn = |error: &VolumeError| {
                 tracing::warn!(
-                    error = fault.text,
+                    error = error.text,
                     "cannot clean up after the restore of a volume"
                 )
             };
             match self.sweep_once().await.inspect_err(warn) {
                 Ok(true) => self.download_ended.notified().await,
-                Ok(false) | Err(_) => sleep(SWEEP_AGAIN).await,
+                Ok(false) | Err(_) => sleep(SWEEP_RETRY_DELAY).await,
             }
         }
     }
 
     /// Returns false if a download is under way.
-    async fn sweep_once(&self) -> Result<bool, Fault> {
+    async fn sweep_once(&self) -> Result<bool, VolumeError> {
         let mut swept = Ok(true);
         for scratch in Scratch::of_volumes(&self.store.state_dir)? {
             let lock = self.lock_of(&scratch);
@@ -131,18 +132,18 @@ impl Preparer {
             let prepared = self
                 .prepare_one(items, item, mount, &mut *lock.lock().await)
                 .await;
-            prepared.map_err(|fault| fault.text)?;
+            prepared.map_err(|error| error.text)?;
         }
         Ok(())
     }
 
     fn lock_of(&self, scratch: &Scratch) -> Arc<Mutex<Failure>> {
         let mut locks = self.locks.lock();
-        let is_resting = |lock: &Mutex<Failure>| {
+        let is_backing_off = |lock: &Mutex<Failure>| {
             lock.try_lock()
                 .is_ok_and(|failure| failure.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_DELAY))
         };
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1 || is_resting(lock));
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1 || is_backing_off(lock));
         locks.entry(scratch.name().to_string()).or_default().clone()
     }
 
@@ -152,20 +153,20 @@ impl Preparer {
         item: &VolumeItem,
         mount: &Mount,
         failure: &mut Failure,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), VolumeError> {
         let name = &item.expected.name;
         match step(item, &inspect(&self.store, name).await??) {
             Step::Use | Step::Create => Ok(()),
-            Step::Wait(reason) => Err(Fault::lasting(reason)),
+            Step::Wait(reason) => Err(VolumeError::permanent(reason)),
             Step::Mark => match mark(&self.store, item.expected.clone()).await {
                 // The data is the right one. A full disk or a read-only parent folder must not hold up its task.
-                Err(fault)
+                Err(error)
                     if [VolumeSource::Adopt, VolumeSource::Existing].contains(&item.source())
-                        && !fault.is_transient =>
+                        && !error.is_transient =>
                 {
                     tracing::warn!(
                         volume = name,
-                        error = fault.text,
+                        error = error.text,
                         "a volume stays without a marker"
                     );
                     Ok(())
@@ -174,32 +175,32 @@ impl Preparer {
             },
             Step::Reset => self.reset(item, mount).await,
             Step::Restore => {
-                if let Some((_, fault)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
-                    return Err(fault.clone());
+                if let Some((_, error)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
+                    return Err(error.clone());
                 }
                 // A repository that cannot be opened costs nothing, so that attempt is repeated soon.
-                let explain = |fault: Fault| {
-                    Fault::lasting(format!(
+                let explain = |error: VolumeError| {
+                    VolumeError::permanent(format!(
                         "cannot restore volume {name} from its backup: {}. 'skep volume choose {}' offers other data",
-                        fault.text, item.expected.id
+                        error.text, item.expected.id
                     ))
                 };
                 let connect = Work::Connect { password: None };
-                order::<IgnoredAny>(repository(items).map_err(explain)?, connect, |_| ())
+                run_worker::<IgnoredAny>(repository(items).map_err(explain)?, connect, |_| ())
                     .await
                     .map_err(explain)?;
                 let restored = self.restore(items, item, mount).await.map_err(explain);
                 *failure = restored
                     .as_ref()
                     .err()
-                    .map(|fault| (Instant::now(), fault.clone()));
+                    .map(|error| (Instant::now(), error.clone()));
                 restored
             }
         }
     }
 
     /// The folder that containers mount. Creates a missing Docker volume, and fails if a running container uses the folder.
-    async fn unused_folder(&self, name: &str, mount: &Mount) -> Result<PathBuf, Fault> {
+    async fn unused_folder(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
         let live = self
             .store
             .found_or_new(name, mount.volume.labels.clone().into_iter().collect())
@@ -208,22 +209,22 @@ impl Preparer {
         Ok(live)
     }
 
-    async fn set_aside(&self, name: &str, live: &Path) -> Result<(), Fault> {
+    async fn retain_data(&self, name: &str, live: &Path) -> Result<(), VolumeError> {
         let now = jiff::Timestamp::now()
             .as_nanosecond()
             .try_into()
             .unwrap_or_default();
         self.store
-            .keep(name, live, &Aside::Replaced.name_at(name, now))
+            .keep(name, live, &Retained::Replaced.name_at(name, now))
             .await
     }
 
-    async fn reset(&self, item: &VolumeItem, mount: &Mount) -> Result<(), Fault> {
+    async fn reset(&self, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
         let name = &item.expected.name;
         tracing::info!(volume = name, "starting a volume without data");
         let live = self.unused_folder(name, mount).await?;
         let old = in_place(|| if_found(fs::metadata(&live))).on_file("inspect", &live)?;
-        self.set_aside(name, &live).await?;
+        self.retain_data(name, &live).await?;
         let create = || {
             fs::create_dir_all(&live)?;
             old.map_or(Ok(()), |old| {
@@ -235,7 +236,7 @@ impl Preparer {
         mark(&self.store, item.expected.clone()).await
     }
 
-    async fn restore(&self, items: &Items, item: &VolumeItem, mount: &Mount) -> Result<(), Fault> {
+    async fn restore(&self, items: &Items, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
         let name = &item.expected.name;
         let repository = repository(items)?;
         tracing::info!(
@@ -246,17 +247,17 @@ impl Preparer {
         let scratch = Scratch::of_volume(&self.store.state_dir, name);
         let _ends = NotifyAtEnd(&self.download_ended);
         let live = self.unused_folder(name, mount).await?;
-        let parts = scratch.begin(&[(name.clone(), live)]).await?;
+        let dirs = scratch.begin(&[(name.clone(), live)]).await?;
         let work = Work::Fetch {
             id: item.backup.clone(),
-            parts: parts.clone(),
+            dirs: dirs.clone(),
         };
-        order::<()>(repository, work, |_| ()).await?;
-        ensure_plain_mounts(items, &parts)?;
-        for place in scratch.places()? {
-            self.store.ensure_unused(name, &place.live).await?;
-            self.set_aside(name, &place.live).await?;
-            in_place(|| rename(&place.incoming(), &place.live))?;
+        run_worker::<()>(repository, work, |_| ()).await?;
+        ensure_plain_mounts(items, &dirs)?;
+        for paths in scratch.all_paths()? {
+            self.store.ensure_unused(name, &paths.live).await?;
+            self.retain_data(name, &paths.live).await?;
+            in_place(|| rename(&paths.incoming(), &paths.live))?;
         }
         let marker = VolumeMarker {
             is_restored: true,
@@ -271,7 +272,7 @@ impl Preparer {
 mod tests {
     use super::*;
     use crate::io::docker::Engine;
-    use crate::moves::place::has_data;
+    use crate::moves::paths::has_data;
 
     #[tokio::test(start_paused = true)]
     async fn only_downloads_that_were_given_up_lose_their_folders() {
@@ -284,25 +285,25 @@ mod tests {
         let begin = async |volume: &str| {
             let scratch = Scratch::of_volume(&preparer.store.state_dir, volume);
             let live = dir.path().join(volume).join("_data");
-            let parts = scratch.begin(&[(volume.to_string(), live)]).await.unwrap();
-            std::fs::write(parts[0].folder.join("half"), "").unwrap();
+            let dirs = scratch.begin(&[(volume.to_string(), live)]).await.unwrap();
+            std::fs::write(dirs[0].folder.join("half"), "").unwrap();
             scratch
         };
         let has_folder = |volume: &str| has_data(&dir.path().join(volume)).unwrap();
         let before_restart = begin("old").await;
         let test = async {
-            sleep(SWEEP_AGAIN / 2).await;
+            sleep(SWEEP_RETRY_DELAY / 2).await;
             assert_eq!((has_folder("old"), before_restart.is_noted()), (false, Ok(false)));
 
             let (given_up, busy) = (begin("given-up").await, begin("busy").await);
             let lock = preparer.lock_of(&busy);
             let held = lock.lock().await;
             drop(NotifyAtEnd(&preparer.download_ended));
-            sleep(2 * SWEEP_AGAIN).await;
+            sleep(2 * SWEEP_RETRY_DELAY).await;
             assert_eq!(["given-up", "busy"].map(has_folder), [false, true]);
             assert_eq!(given_up.is_noted(), Ok(false));
             drop(held);
-            sleep(2 * SWEEP_AGAIN).await;
+            sleep(2 * SWEEP_RETRY_DELAY).await;
             assert!(!has_folder("busy"));
         };
         tokio::select! {

@@ -27,7 +27,7 @@ impl Scripted {
 
 #[async_trait]
 impl Host for Scripted {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, Fault> {
+    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError> {
         let status = |_| VolumeStatus {
             state: *self.state.lock() as i32,
             ..VolumeStatus::default()
@@ -39,11 +39,11 @@ impl Host for Scripted {
         })
     }
 
-    async fn send(&self, report: ReportVolumes) -> Result<(), Fault> {
+    async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError> {
         let mut failures = self.failures.lock();
         if *failures > 0 {
             *failures -= 1;
-            return Err(Fault::transient("no leader"));
+            return Err(VolumeError::transient("no leader"));
         }
         let state = report
             .statuses

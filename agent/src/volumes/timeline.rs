@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::core::desired::Desired;
-use crate::moves::fault::Fault;
+use crate::moves::error::VolumeError;
 
 #[derive(Clone)]
 pub struct Timeline {
@@ -41,9 +41,9 @@ impl Timeline {
         sleep_until(self.start + Duration::from_secs(second)).await;
     }
 
-    pub fn fail_during(&self, seconds: Range<u64>) -> Result<(), Fault> {
+    pub fn fail_during(&self, seconds: Range<u64>) -> Result<(), VolumeError> {
         if seconds.contains(&self.elapsed().as_secs()) {
-            return Err(Fault::lasting("injected failure"));
+            return Err(VolumeError::permanent("injected failure"));
         }
         Ok(())
     }

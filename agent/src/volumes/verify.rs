@@ -11,12 +11,12 @@ use skep_swarm::model::{VolumeItem, VolumeMarker};
 use super::marker;
 use crate::common::View;
 use crate::io::blocking::blocking;
-use crate::moves::fault::Fault;
-use crate::moves::place::{exists, has_data};
+use crate::moves::error::VolumeError;
+use crate::moves::paths::{exists, has_data};
 use crate::moves::store::Store;
 
 /// The outer error comes from Docker, and the inner one from the disk.
-pub async fn inspect(store: &Store, name: &str) -> Result<Result<OnDisk, FileError>, Fault> {
+pub async fn inspect(store: &Store, name: &str) -> Result<Result<OnDisk, FileError>, VolumeError> {
     let Some(found) = store.find(name).await? else {
         return Ok(Ok(OnDisk::default()));
     };
@@ -40,10 +40,10 @@ pub async fn inspect(store: &Store, name: &str) -> Result<Result<OnDisk, FileErr
 }
 
 /// Writes a marker beside the volume's data.
-pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), Fault> {
+pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError> {
     let name = marker.name.clone();
     let found = store.find(&name).await?;
-    let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {name}")))?;
+    let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {name}")))?;
     let data_root: Option<PathBuf> = match is_folder(&name) {
         true => Some(store.engine.info().await?.data_root),
         false => None,
@@ -59,18 +59,19 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), Fault> {
 ///
 /// # Errors
 /// The volume is missing, has other data, or waits for a person's choice. The text is for users.
-pub async fn verify(store: &Store, view: &View, name: &str) -> Result<VolumeItem, Fault> {
+pub async fn verify(store: &Store, view: &View, name: &str) -> Result<VolumeItem, VolumeError> {
     let item = view.desired.borrow().items.volumes.get(name).cloned();
-    let item =
-        item.ok_or_else(|| Fault::transient(format!("the managers have no record of {name} on this node")))?;
+    let item = item.ok_or_else(|| {
+        VolumeError::transient(format!("the managers have no record of {name} on this node"))
+    })?;
     match step(&item, &inspect(store, name).await??) {
         Step::Use => {}
         Step::Mark => mark(store, item.expected.clone()).await?,
-        Step::Create => return Err(Fault::lasting(format!("there is no volume {name}"))),
+        Step::Create => return Err(VolumeError::permanent(format!("there is no volume {name}"))),
         Step::Reset | Step::Restore => {
-            return Err(Fault::transient(format!("{name} waits for its new data")));
+            return Err(VolumeError::transient(format!("{name} waits for its new data")));
         }
-        Step::Wait(reason) => return Err(Fault::transient(reason)),
+        Step::Wait(reason) => return Err(VolumeError::transient(reason)),
     }
     Ok(item)
 }
@@ -79,14 +80,14 @@ pub async fn verify(store: &Store, view: &View, name: &str) -> Result<VolumeItem
 ///
 /// # Errors
 /// The data is no longer the one that `item` describes.
-pub async fn note_backup(store: &Store, item: &VolumeItem, number: u64) -> Result<VolumeMarker, Fault> {
+pub async fn note_backup(store: &Store, item: &VolumeItem, number: u64) -> Result<VolumeMarker, VolumeError> {
     let name = &item.expected.name;
     let disk = inspect(store, name).await??;
     let marker = disk
         .marker
         .filter(|marker| disk.exists && marker.satisfies(&item.expected));
     let mut marker =
-        marker.ok_or_else(|| Fault::lasting(format!("{name} was replaced during the backup")))?;
+        marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced during the backup")))?;
     marker.backup_number = marker.backup_number.max(number);
     mark(store, marker.clone()).await?;
     Ok(marker)

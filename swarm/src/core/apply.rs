@@ -20,8 +20,8 @@ mod retire;
 mod service;
 mod task;
 mod volume_backups;
-mod volume_copies;
 mod volume_records;
+mod volume_replication;
 
 use super::refusal::{blocked, refuse};
 use super::state::ClusterState;
@@ -75,7 +75,7 @@ impl ClusterState {
             Change::ForceNewCluster(c) => node::force_new_cluster(self, at, c).inspect(|_| {
                 moves::abandon(self, at);
                 volume_backups::abandon(self, at);
-                volume_copies::abandon(self);
+                volume_replication::abandon(self);
                 volume_records::reports::state_restored(self, at);
             }),
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
@@ -112,15 +112,15 @@ impl ClusterState {
             Change::ChooseVolume(c) => volume_records::choice::choose(self, at, c),
             Change::ImportVolumes(c) => volume_records::choice::import(self, at, c),
             Change::ForgetVolume(c) => volume_records::choice::forget(self, c),
-            Change::SetBackupTarget(c) => volume_backups::set_target(self, at, c),
+            Change::SetBackupRepository(c) => volume_backups::set_repository(self, at, c),
             Change::SetBackupPassword(c) => volume_backups::set_password(self, c),
             Change::StartVolumeJob(c) => volume_backups::start(self, at, c),
             Change::CancelVolumeJob(c) => volume_backups::cancel(self, at, c),
             Change::ReportVolumeJob(c) => volume_backups::report(self, at, c),
-            Change::SetCopyInterval(c) => volume_copies::set_interval(self, at, c),
-            Change::PlanCopies(c) => volume_copies::plan(self, at, c),
-            Change::ReportCopy(c) => volume_copies::report(self, at, c),
-            Change::ReportLease(c) => volume_copies::report_lease(self, at, c),
+            Change::SetReplicationInterval(c) => volume_replication::set_interval(self, at, c),
+            Change::PlanReplication(c) => volume_replication::plan(self, at, c),
+            Change::ReportReplication(c) => volume_replication::report(self, at, c),
+            Change::ReportLease(c) => volume_replication::report_lease(self, at, c),
         }
     }
 }

@@ -22,7 +22,7 @@ use super::state::*;
 use super::volumes::is_live;
 use super::{
     affinity, gateway, ingress, ingress_ipv6, metrics, moves, payload, rollout, root, sources, trust,
-    volume_backups, volume_copies, volume_records, volumes, zones,
+    volume_backups, volume_records, volume_replication, volumes, zones,
 };
 use crate::model::*;
 
@@ -105,7 +105,7 @@ fn common_items(state: &ClusterState) -> Items {
 fn volume_items(state: &ClusterState, node_id: &str) -> Items {
     let mut items = volume_backups::items::items(state, node_id);
     items.extend([
-        volume_copies::items::items(state, node_id),
+        volume_replication::items::items(state, node_id),
         volume_records::items::items(state, node_id),
     ]);
     moves::items(state, node_id)

@@ -3,7 +3,7 @@
 //!
 //! To add a rule, write a function in this file (for volumes: in `faults/`), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
 
-mod copies;
+mod replication;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,9 @@ use super::duration::age;
 use super::finding::Finding;
 use super::overview::{Counted, managers, members, quorum, services};
 use super::state::{ClusterState, is_wanted, node_name};
-use super::volume_backups::cover::{Cover, Unit};
 use super::volume_backups::due;
-use super::volume_copies::failover::way_out;
+use super::volume_backups::policy::{ConsistencyGroup, Policy};
+use super::volume_replication::failover::way_out;
 use super::volumes::record;
 use super::{labels, level};
 use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
@@ -32,7 +32,7 @@ const RULES: &[Rule] = &[
     Rule::Certificate(certificate_ends),
     Rule::Volumes(backup_is_missing),
     Rule::Many(volumes::find),
-    Rule::Many(copies::find),
+    Rule::Many(replication::find),
     Rule::Swarm(|state, _| password_is_unconfirmed(state)),
     Rule::Swarm(|state, _| prune_failed(state)),
     Rule::Swarm(managers_are_silent),
@@ -45,7 +45,7 @@ enum Rule {
     Node(fn(&Node, &Facts) -> Option<Fault>),
     Certificate(fn(&str, &Certificate, &Facts) -> Option<Fault>),
     Routes(fn(&str, &[String]) -> Option<Fault>),
-    Volumes(fn(&ClusterState, &Node, &Unit, &Facts) -> Option<Fault>),
+    Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Facts) -> Option<Fault>),
     /// Gets the time in nanoseconds, and returns findings with their objects.
     Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
     Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
@@ -135,9 +135,9 @@ pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
                 found.extend(services.filter_map(|(name, errors)| rule(name, errors)));
             }
             Rule::Volumes(rule) => {
-                for node in members(state).filter(|_| state.backup_target.is_some()) {
-                    let units = Cover::of(state, &node.id).units;
-                    found.extend(units.iter().filter_map(|unit| rule(state, node, unit, facts)));
+                for node in members(state).filter(|_| state.backup_repository.is_some()) {
+                    let groups = Policy::of(state, &node.id).groups;
+                    found.extend(groups.iter().filter_map(|group| rule(state, node, group, facts)));
                 }
             }
             Rule::Many(rule) => {
@@ -338,15 +338,21 @@ fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Op
 }
 
 /// Reports volumes whose last backup failed, or whose next backup is long overdue.
-fn backup_is_missing(state: &ClusterState, node: &Node, unit: &Unit, facts: &Facts) -> Option<Fault> {
-    let (first, name) = (unit.volumes.first()?, node_name(node));
-    let volumes = Vec::from_iter(unit.volumes.iter().cloned()).join(", ");
-    let records: Vec<_> = unit
+fn backup_is_missing(
+    state: &ClusterState,
+    node: &Node,
+    group: &ConsistencyGroup,
+    facts: &Facts,
+) -> Option<Fault> {
+    let (first, name) = (group.volumes.first()?, node_name(node));
+    let volumes = Vec::from_iter(group.volumes.iter().cloned()).join(", ");
+    let records: Vec<_> = group
         .volumes
         .iter()
         .map(|volume| record(state, &node.id, volume))
         .collect();
-    let is_late = due::due_at(state, &node.id, unit).is_some_and(|at| (at + due::GRACE) / SECOND < facts.now);
+    let is_late =
+        due::due_at(state, &node.id, group).is_some_and(|at| (at + due::GRACE) / SECOND < facts.now);
     let what = match records
         .iter()
         .flatten()
@@ -382,12 +388,12 @@ fn backup_is_missing(state: &ClusterState, node: &Node, unit: &Unit, facts: &Fac
 fn password_is_unconfirmed(state: &ClusterState) -> Option<Fault> {
     let text = "nobody has confirmed that the password of the backups is kept outside of the swarm. Without it, the backups are lost with the swarm";
     let remedy = "skep volume password; if you no longer have it: skep volume password --new";
-    let is_open = !state.backup_target.as_ref()?.unconfirmed_password.is_empty();
+    let is_open = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
     is_open.then(|| Fault::new("swarm", Finding::warning("volume-password", text, remedy)))
 }
 
 fn prune_failed(state: &ClusterState) -> Option<Fault> {
-    let error = &state.backup_target.as_ref()?.prune_error;
+    let error = &state.backup_repository.as_ref()?.prune_error;
     let text = format!("old backups of volumes could not be removed: {error}");
     (!error.is_empty()).then(|| {
         Fault::new(

@@ -178,7 +178,7 @@ impl Group<'_> {
     }
 
     /// Why these volumes cannot move to any node.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn failed_precondition(&self) -> Option<String> {
         if let Some(task) = self.strangers.first() {
             let (name, label) = (&task.service.name, folders::LABEL);
             return Some(format!(
@@ -249,7 +249,7 @@ impl Group<'_> {
     /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
-    pub fn misfit(&self, to: &Node, earlier: &[&Group]) -> Option<String> {
+    pub fn unschedulable_reason(&self, to: &Node, earlier: &[&Group]) -> Option<String> {
         let (state, name) = (self.state, node_name(to));
         if to.id == self.node_id {
             return Some(format!("the data is on {name} already"));
@@ -329,7 +329,7 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
         .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
 }
 
-/// The node's parts in moves. The source has no part in a move that failed, nor in a fail-over until that is decided.
+/// The node's roles in moves. The source has no part in a move that failed, nor in a fail-over until that is decided.
 pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
     let item = |of: &VolumeMove| {
         let is_source = of.from == node_id;
@@ -341,11 +341,11 @@ pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
         if !is_source && of.to != node_id || own.is_done || of.phase() == MovePhase::Waiting {
             return None;
         }
-        if is_source && of.copy.is_some() && !of.phase().is_decided() {
+        if is_source && of.recovery_point.is_some() && !of.phase().is_decided() {
             return None;
         }
         let mut item = MoveItem {
-            copy_id: of.copy.as_ref().map(|copy| copy.copy_id.clone()),
+            replication_id: of.recovery_point.as_ref().map(|copy| copy.replication_id.clone()),
             id: of.id.clone(),
             phase: of.phase,
             is_source,

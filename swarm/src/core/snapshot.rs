@@ -56,13 +56,13 @@ struct Snapshot {
     #[prost(message, repeated, tag = "30")]
     volume_moves: Vec<VolumeMove>,
     #[prost(message, optional, tag = "32")]
-    backup_target: Option<BackupTarget>,
+    backup_repository: Option<BackupRepository>,
     #[prost(message, repeated, tag = "33")]
     volume_jobs: Vec<VolumeJob>,
     #[prost(int64, tag = "35")]
-    copy_interval: Nanos,
+    replication_interval: Nanos,
     #[prost(message, repeated, tag = "36")]
-    volume_copies: Vec<VolumeCopy>,
+    volume_replications: Vec<VolumeReplication>,
     #[prost(message, repeated, tag = "37")]
     volume_leases: Vec<VolumeLease>,
     #[prost(message, repeated, tag = "38")]
@@ -131,10 +131,10 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         volume_moves: records(&state.volume_moves),
         volumes: records(&state.volumes),
         volume_scans: state.volume_scans.clone(),
-        backup_target: state.backup_target.as_deref().cloned(),
+        backup_repository: state.backup_repository.as_deref().cloned(),
         volume_jobs: records(&state.volume_jobs),
-        copy_interval: state.copy_interval,
-        volume_copies: records(&state.volume_copies),
+        replication_interval: state.replication_interval,
+        volume_replications: records(&state.volume_replications),
         volume_leases: records(&state.volume_leases),
         ..Snapshot::default()
     };
@@ -183,10 +183,10 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
         volumes: by_id(snapshot.volumes, |volume| &volume.id),
         volume_scans: snapshot.volume_scans,
-        backup_target: snapshot.backup_target.map(Arc::new),
+        backup_repository: snapshot.backup_repository.map(Arc::new),
         volume_jobs: by_id(snapshot.volume_jobs, |job| &job.id),
-        copy_interval: snapshot.copy_interval,
-        volume_copies: by_id(snapshot.volume_copies, |copy| &copy.id),
+        replication_interval: snapshot.replication_interval,
+        volume_replications: by_id(snapshot.volume_replications, |replication| &replication.id),
         volume_leases: by_id(snapshot.volume_leases, |lease| &lease.terms.id),
     })
 }

@@ -48,11 +48,11 @@ pub struct ClusterState {
     pub volumes: Table<VolumeRecord>,
     /// The nodes that have yet to report their volumes, each with the Raft index of the request.
     pub volume_scans: BTreeMap<String, u64>,
-    pub backup_target: Option<Arc<BackupTarget>>,
+    pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
     /// The time between two copies of a volume, for services without a label; 0 for no copies.
-    pub copy_interval: Nanos,
-    pub volume_copies: BTreeMap<String, Arc<VolumeCopy>>,
+    pub replication_interval: Nanos,
+    pub volume_replications: BTreeMap<String, Arc<VolumeReplication>>,
     pub volume_leases: BTreeMap<String, Arc<VolumeLease>>,
 }
 

@@ -48,7 +48,7 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Refused> {
         .map_err(invalid)?;
     mode(spec)?;
     super::folders::check_label(spec).map_err(invalid)?;
-    super::volume_copies::labels::check(spec).map_err(invalid)?;
+    super::volume_replication::labels::check(spec).map_err(invalid)?;
     if let Some(e) = &spec.endpoint {
         endpoint(e)?;
     }

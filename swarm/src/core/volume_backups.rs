@@ -5,10 +5,10 @@
 //! report then begins the phase `Swapping`: the planner stops the tasks (`core/plan/moves.rs`), and new tasks do not get the node
 //! (`bars` in `core/volumes.rs`). The node swaps the data, and its last report lets the tasks start.
 
-pub mod cover;
 pub mod due;
 pub mod items;
 pub mod labels;
+pub mod policy;
 
-/// The schedule of a target that was set without one.
+/// The schedule of a repository that was set without one.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";

@@ -104,8 +104,8 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
     let shares = || used_by(state, &user_of(task)).any(|record| of_task(state, task).contains(&record.name));
-    let is_asked = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
-    placement::stays_with_data(service) && (is_asked || writes() || shares())
+    let is_requested = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
+    placement::stays_with_data(service) && (is_requested || writes() || shares())
 }
 
 /// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.

@@ -19,9 +19,9 @@ use super::probe_key::*;
 use super::spec::*;
 use super::time::Timestamp;
 use super::volume_backup::*;
-use super::volume_copy::{PlanCopies, ReportCopy, ReportLease, SetCopyInterval};
 use super::volume_move::*;
 use super::volume_record::*;
+use super::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
 
 /// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
@@ -124,7 +124,7 @@ pub enum Change {
     #[prost(message, tag = "43")]
     ForgetVolume(ForgetVolume),
     #[prost(message, tag = "60")]
-    SetBackupTarget(Box<SetBackupTarget>),
+    SetBackupRepository(Box<SetBackupRepository>),
     #[prost(message, tag = "61")]
     SetBackupPassword(SetBackupPassword),
     #[prost(message, tag = "62")]
@@ -134,11 +134,11 @@ pub enum Change {
     #[prost(message, tag = "64")]
     ReportVolumeJob(ReportVolumeJob),
     #[prost(message, tag = "65")]
-    SetCopyInterval(SetCopyInterval),
+    SetReplicationInterval(SetReplicationInterval),
     #[prost(message, tag = "66")]
-    PlanCopies(PlanCopies),
+    PlanReplication(PlanReplication),
     #[prost(message, tag = "67")]
-    ReportCopy(ReportCopy),
+    ReportReplication(ReportReplication),
     #[prost(message, tag = "68")]
     ReportLease(ReportLease),
     #[prost(message, tag = "69")]

@@ -1,4 +1,4 @@
-//! The stored records of backups of volumes: the target, and the jobs that nodes carry out. Also the
+//! The stored records of backups of volumes: the repository, and the jobs that nodes carry out. Also the
 //! commands that change them, and what nodes are told. `core/volume_backups.rs` has the rules.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::json::Word;
 use super::time::{Nanos, Timestamp};
-use super::volume_move::CopyInstant;
+use super::volume_move::RecoveryPoint;
 
 /// Where a repository in restic's format is, and the secrets that open it. No API answer, log or ledger may contain this.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -45,16 +45,16 @@ impl fmt::Debug for RepositoryItem {
 
 /// Where the swarm's backups of volumes go.
 #[derive(Clone, PartialEq, Message)]
-pub struct BackupTarget {
+pub struct BackupRepository {
     #[prost(message, required, tag = "1")]
-    pub repository: RepositoryItem,
+    pub item: RepositoryItem,
     /// The schedule for services that have none of their own, or `off`.
     #[prost(string, tag = "2")]
     pub schedule: String,
     /// The SHA-256 of a random password that Skep has made. Empty once somebody has confirmed that the password is kept elsewhere.
     #[prost(bytes = "vec", tag = "3")]
     pub unconfirmed_password: Vec<u8>,
-    /// When this repository became the target. `apply` fills in this field and the following ones.
+    /// When this repository was set. `apply` fills in this field and the following ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
     /// When the last job that removes old backups ended; 0 before the first.
@@ -117,18 +117,18 @@ pub struct VolumeJob {
     pub kind: i32,
     #[prost(string, tag = "3")]
     pub node_id: String,
-    /// Sorted. A backup has all of them at one instant.
+    /// Sorted. A backup has all of them at one point in time.
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
     /// For a restore or a test: the id of the backup.
     #[prost(string, tag = "5")]
     pub backup: String,
-    /// The instant of that backup.
+    /// The time of that backup.
     #[prost(int64, tag = "12")]
     pub backup_at: Timestamp,
     /// For a restore from a copy instead of a backup.
     #[prost(message, optional, tag = "11")]
-    pub copy: Option<CopyInstant>,
+    pub recovery_point: Option<RecoveryPoint>,
     /// Gives the order of the jobs. `apply` fills in this field and the following ones.
     #[prost(uint64, tag = "6")]
     pub number: u64,
@@ -170,14 +170,14 @@ pub struct VolumeJobStatus {
     pub backup: String,
 }
 
-/// Replaces the target. Without a target, no backups are made or restored.
+/// Replaces the repository. Without a repository, no backups are made or restored.
 #[derive(Clone, PartialEq, Message)]
-pub struct SetBackupTarget {
+pub struct SetBackupRepository {
     #[prost(message, optional, tag = "1")]
-    pub target: Option<BackupTarget>,
+    pub repository: Option<BackupRepository>,
 }
 
-/// Replaces [`BackupTarget::unconfirmed_password`].
+/// Replaces [`BackupRepository::unconfirmed_password`].
 #[derive(Clone, PartialEq, Message)]
 pub struct SetBackupPassword {
     #[prost(bytes = "vec", tag = "1")]
@@ -222,7 +222,7 @@ pub struct VolumeJobItem {
     pub before: BTreeMap<String, String>,
     /// For a backup: the label `skep.volume.pause`, or 0.
     #[prost(int64, tag = "5")]
-    pub longest_pause: Nanos,
+    pub max_pause: Nanos,
     /// For a restore: all tasks that use the volumes have stopped, and no new task gets this node.
     #[prost(bool, tag = "6")]
     pub may_swap: bool,

@@ -86,21 +86,21 @@ pub struct VolumeMove {
     pub decided_at: Timestamp,
     /// Set for a fail-over: the source is down, and the data comes from the target's copy.
     #[prost(message, optional, tag = "13")]
-    pub copy: Option<CopyInstant>,
+    pub recovery_point: Option<RecoveryPoint>,
 }
 
 impl VolumeMove {
     /// Whether the node still has work to do for the move.
-    pub fn has_part(&self, node_id: &str) -> bool {
+    pub fn involves(&self, node_id: &str) -> bool {
         self.from == node_id && !self.source.is_done || self.to == node_id && !self.target.is_done
     }
 }
 
-/// An instant of a copy.
+/// A recovery point of a copy.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-pub struct CopyInstant {
+pub struct RecoveryPoint {
     #[prost(string, tag = "1")]
-    pub copy_id: String,
+    pub replication_id: String,
     #[prost(int64, tag = "2")]
     pub at: Timestamp,
 }
@@ -123,7 +123,7 @@ pub struct MoveStatus {
     /// Before the decision: why the node gives up. Afterwards: why the node cannot clean up yet.
     #[prost(string, tag = "5")]
     pub error: String,
-    /// The volumes in which the node has kept data aside.
+    /// The volumes in which the node has retained data.
     #[prost(string, repeated, tag = "6")]
     pub kept: Vec<String>,
     /// The bytes that the source has to read in the current pass.
@@ -180,7 +180,7 @@ pub struct AdvanceMove {
     pub error: String,
 }
 
-/// A node's part in a move. The node has this item until it has cleaned up.
+/// A node's role in a move. The node has this item until it has cleaned up.
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveItem {
     #[prost(string, tag = "1")]
@@ -191,7 +191,7 @@ pub struct MoveItem {
     pub is_source: bool,
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
-    /// When the move was requested. The names of data that is kept aside contain this time.
+    /// When the move was requested. The names of retained data contain this time.
     #[prost(int64, tag = "5")]
     pub created_at: Timestamp,
     #[prost(message, required, tag = "6")]
@@ -206,7 +206,7 @@ pub struct MoveItem {
     pub needed_paths: Vec<String>,
     /// For a fail-over: the id of the target's copy.
     #[prost(string, optional, tag = "10")]
-    pub copy_id: Option<String>,
+    pub replication_id: Option<String>,
 }
 
 /// The other node of a move. No other node gets or gives data.

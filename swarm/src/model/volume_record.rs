@@ -88,7 +88,7 @@ impl VolumeRecord {
         self.is_established || self.source() == VolumeSource::Existing
     }
 
-    /// The instant of the recorded backup; 0 if there is none.
+    /// The time of the recorded backup; 0 if there is none.
     pub fn saved_at(&self) -> Timestamp {
         self.backup.as_ref().map_or(0, |backup| backup.at)
     }
@@ -102,9 +102,9 @@ pub enum VolumeSource {
     Adopt = 0,
     /// Use the data that is there. The volume must exist.
     Existing = 1,
-    /// Set the data aside, and start empty.
+    /// Retain the data under another name, and start empty.
     Empty = 2,
-    /// Set the data aside, and restore the recorded backup.
+    /// Retain the data under another name, and restore the recorded backup.
     Backup = 3,
     /// Only in a [`VolumeItem`]: wait for the managers.
     Wait = 4,
@@ -179,7 +179,7 @@ pub struct VolumeReplica {
 pub struct BackupRef {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The instant of the data.
+    /// The time of the data.
     #[prost(int64, tag = "2")]
     pub at: Timestamp,
     /// The number of the job that made the backup.

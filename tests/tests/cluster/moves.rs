@@ -5,9 +5,9 @@
 //! of the comma-separated words, such as `source-agent,at-sending`.
 
 mod backups;
-mod copies;
 pub mod full;
 pub mod identity;
+mod replication;
 mod site;
 
 use anyhow::{Context, Result, ensure};
@@ -21,7 +21,7 @@ use self::site::{Move, Step};
 pub fn tests() -> [suite::Test<Site>; 5] {
     [
         ("backups_restore_databases", backups::in_a_folder),
-        ("copies_go_back_and_take_over", copies::copies),
+        ("copies_go_back_and_take_over", replication::replication),
         ("moves_databases_with_every_commit", plain),
         ("moves_fail_on_a_full_disk_and_the_service_goes_on", full_disk),
         match std::env::var_os("SKEP_WEED") {

@@ -157,7 +157,7 @@ fn refusals(stage: &Stage) -> Result<()> {
 
 /// A job that uses the volume keeps the move in the phase `copying`.
 fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
-    let (asked, before) = (stage.node(1), swarm::containers(&stage.cluster, "db")?);
+    let (manager, before) = (stage.node(1), swarm::containers(&stage.cluster, "db")?);
     stage.docker(&words(
         "service create --quiet --detach --no-resolve-image --name dump --mode replicated-job --stop-signal KILL \
          --constraint node.hostname==node2 --label skep.volume.unpin=true --mount source=moves-data,target=/data busybox sleep 999",
@@ -165,7 +165,7 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
     until("the job", PATIENCE, || {
         Ok(swarm::containers(&stage.cluster, "dump")?.pop())
     })?;
-    let mut command = asked.skep_command(&words("volume move moves-data --to node3 --yes"))?;
+    let mut command = manager.skep_command(&words("volume move moves-data --to node3 --yes"))?;
     let command = command
         .process_group(0)
         .stdout(Stdio::null())
@@ -173,7 +173,7 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
         .spawn()?;
     let shows = |text: &str| {
         until(text, PATIENCE, || {
-            has_all(&asked.skep(&["volume", "moves"])?, &[text]).map(Some)
+            has_all(&manager.skep(&["volume", "moves"])?, &[text]).map(Some)
         })
     };
     let waits = shows("waiting for job dump to end");
@@ -182,11 +182,11 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
     waits?;
     has_all(&String::from_utf8_lossy(&said), &["the move goes on"])?;
     has_all(
-        &asked.skep(&words("volume cancel moves-data"))?,
+        &manager.skep(&words("volume cancel moves-data"))?,
         &["stays on node2"],
     )?;
     until("the target to clean up", PATIENCE, || {
-        let shown = asked.skep(&["volume", "moves"])?;
+        let shown = manager.skep(&["volume", "moves"])?;
         ensure!(
             shown.contains("was cancelled") && !shown.contains("waiting"),
             "{shown}"
@@ -205,7 +205,7 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
     stage.remove(&["dump"])
 }
 
-/// The task runs on the node, and both files count from 1 without a gap, past what the data that was kept aside has.
+/// The task runs on the node, and both files count from 1 without a gap, past what the retained data has.
 fn goes_on(stage: &Stage, from: usize, to: usize) -> Result<Value> {
     let tasks = swarm::containers(&stage.cluster, "db")?;
     ensure!(tasks.len() == 1 && tasks[0].node == to, "{tasks:?}");

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-/// One snapshot of the repository. It has all of its volumes at one instant.
+/// One snapshot of the repository. It has all of its volumes at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// The snapshot's id in restic.
     pub id: String,
-    /// The instant of the data, in nanoseconds since 1970.
+    /// The time of the data, in nanoseconds since 1970.
     pub at: i64,
     /// The names of Docker volumes, and the absolute paths of folders.
     pub volumes: Vec<String>,
@@ -74,7 +74,7 @@ impl Backup {
 
 /// A volume of a backup, and the local folder to read it from or to write it to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Part {
+pub struct VolumeDir {
     pub volume: String,
     /// The path must not contain a symbolic link.
     pub folder: PathBuf,

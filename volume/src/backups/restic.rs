@@ -24,7 +24,7 @@ use rustic_core::{
 };
 use serde_json::json;
 
-use super::record::{Activity, Backup, Identity, Part, path_of, volume_at};
+use super::record::{Activity, Backup, Identity, VolumeDir, path_of, volume_at};
 use super::retention::expired;
 use super::sink::Sink;
 use super::source::{self, Item};
@@ -130,9 +130,9 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Stores all files of the parts, or no backup at all. `wanted` gives the instant, the node and the swarm.
-    pub fn save(self, wanted: &Backup, parts: &[Part]) -> Result<Backup, Error> {
-        let items = source::list(parts)?;
+    /// Stores all files of the volumes, or no backup at all. `wanted` gives the timestamp, the node and the swarm.
+    pub fn save(self, wanted: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
+        let items = source::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         shared.unread.store(
@@ -156,7 +156,7 @@ impl Repository {
         let mut options = BackupOptions::default();
         // Size and time stamp do not show every change of a database's file. So all files are read.
         (options.parent_opts.force, options.no_scan) = (true, true);
-        let paths: Vec<PathBuf> = parts.iter().map(|part| path_of(&part.volume)).collect();
+        let paths: Vec<PathBuf> = dirs.iter().map(|dir| path_of(&dir.volume)).collect();
         let files = Files(Arc::new(items), shared.clone());
         let indexed = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed_ids(),
@@ -167,7 +167,7 @@ impl Repository {
     }
 
     /// Writes volumes of a backup into empty folders, and syncs them. Fails when fewer than `keep_free` bytes would stay free.
-    pub fn fetch(self, id: &str, parts: &[Part], keep_free: u64) -> Result<(), Error> {
+    pub fn fetch(self, id: &str, dirs: &[VolumeDir], keep_free: u64) -> Result<(), Error> {
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
@@ -176,9 +176,9 @@ impl Repository {
             true => self.inner.to_indexed(),
             false => self.inner.to_indexed_checked(),
         })?;
-        for part in parts {
-            let root = shared.check(repository.node_from_path(snapshot.tree, &path_of(&part.volume)))?;
-            let sink = Sink::open(&part.folder, keep_free, &shared.activity)?;
+        for dir in dirs {
+            let root = shared.check(repository.node_from_path(snapshot.tree, &path_of(&dir.volume)))?;
+            let sink = Sink::open(&dir.folder, keep_free, &shared.activity)?;
             extract(&repository, &shared, &sink, root)?;
             sink.sync()?;
         }
@@ -323,10 +323,10 @@ impl Shared {
         result.map_err(|text| self.fail(Error::Backup(text)))
     }
 
-    fn read(&self, kind: FileType, id: &Id, part: Option<std::ops::Range<u64>>) -> RusticResult<Bytes> {
+    fn read(&self, kind: FileType, id: &Id, range: Option<std::ops::Range<u64>>) -> RusticResult<Bytes> {
         let name = name_of(kind, id);
         let missing = || format!("{name} is missing in {}", self.storage.location());
-        self.call(|storage| storage.read(&name, part)?.map(Bytes::from).ok_or_else(missing))
+        self.call(|storage| storage.read(&name, range)?.map(Bytes::from).ok_or_else(missing))
     }
 }
 
@@ -476,7 +476,7 @@ impl Read for Reader {
     }
 }
 
-/// Leaves out what differs between two copies of the same files, so that unchanged directories take no new room.
+/// Leaves out what differs between two copies of the same files, so that unchanged directories take no new space.
 fn node_of(item: &Item) -> Result<Node, Error> {
     let (entry, attributes, device) = (&item.entry, item.attributes()?, item.entry.kind.device);
     let unsupported = |reason| Error::Unsupported {

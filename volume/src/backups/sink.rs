@@ -15,7 +15,7 @@ use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
 use crate::io::folder::{Folder, make};
-use crate::io::size::room_of;
+use crate::io::size::disk_space_of;
 
 /// A run of zeros of this length becomes a hole.
 const BLOCK: usize = 16 << 10;
@@ -117,9 +117,9 @@ impl<'a> Sink<'a> {
     }
 
     fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let room = room_of(&self.folder)?;
+        let disk_space = disk_space_of(&self.folder)?;
         // Some file systems, such as ramfs, report no size at all.
-        match room.total != 0 && room.free < self.keep_free + bytes {
+        match disk_space.total != 0 && disk_space.free < self.keep_free + bytes {
             true => Err(self.error("write", b"", Errno::NOSPC)),
             false => Ok(()),
         }

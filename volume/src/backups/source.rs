@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustix::fs::OFlags;
 
-use super::record::{Part, path_of};
+use super::record::{VolumeDir, path_of};
 use crate::core::entry::Entry;
 use crate::core::path;
 use crate::core::wire::Attributes;
@@ -81,13 +81,10 @@ fn check_holes(items: &[Item]) -> Result<(), Error> {
 }
 
 /// All files of the parts. A directory is followed by its contents, which are sorted by name.
-pub fn list(parts: &[Part]) -> Result<Vec<Item>, Error> {
+pub fn list(dirs: &[VolumeDir]) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
-    for part in parts {
-        let (folder, base) = (
-            Arc::new(Folder::open(&part.folder, "node")?),
-            path_of(&part.volume),
-        );
+    for dir in dirs {
+        let (folder, base) = (Arc::new(Folder::open(&dir.folder, "node")?), path_of(&dir.volume));
         let (tree, _) = scan(&folder, Options::default().memory, || Ok(()))?;
         items.extend(tree.into_iter().map(|(inside, entry)| Item {
             path: match inside.is_empty() {

@@ -15,7 +15,7 @@ pub trait Storage: Send + Sync + 'static {
     /// The last part of the name, and the size, of each file at any depth below `folder`.
     fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String>;
     /// Reads a file or a part of it. `None`: there is no such file.
-    fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
     /// The file appears whole or not at all, and is durable when this returns.
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String>;
     /// A missing file is no error.
@@ -60,13 +60,13 @@ impl Storage for FolderStorage {
         Ok(files)
     }
 
-    fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
         let path = self.0.join(name);
-        let content = match part {
+        let content = match range {
             None => fs::read(&path),
-            Some(part) => File::open(&path).and_then(|file| {
-                let mut content = vec![0; (part.end - part.start) as usize];
-                file.read_exact_at(&mut content, part.start).map(|()| content)
+            Some(range) => File::open(&path).and_then(|file| {
+                let mut content = vec![0; (range.end - range.start) as usize];
+                file.read_exact_at(&mut content, range.start).map(|()| content)
             }),
         };
         if_found(content).on_file("read", &path).map_err(text)

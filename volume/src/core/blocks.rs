@@ -124,7 +124,7 @@ pub fn memory_of_span(hashes: &[Hash]) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
     Data,
-    /// Zeros that take room on the disk. PostgreSQL reserves room for its log in this way.
+    /// Zeros that take space on the disk. PostgreSQL reserves space for its log in this way.
     Zeros,
     Hole,
 }

@@ -1,12 +1,12 @@
 //! Paths inside a folder. A path is bytes: names joined by `/`. The folder itself has the empty path.
 
 /// The longest path in bytes. The kernel limits only the path of one call, so a folder can hold longer paths than `PATH_MAX`.
-pub const LONGEST: usize = 16 << 10;
+pub const MAX_LENGTH: usize = 16 << 10;
 
 /// Whether the path names the folder or something in it, in the only way to write that path.
 pub fn is_valid(path: &[u8]) -> bool {
     let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
-    path.is_empty() || path.len() <= LONGEST && path.split(|byte| *byte == b'/').all(is_name)
+    path.is_empty() || path.len() <= MAX_LENGTH && path.split(|byte| *byte == b'/').all(is_name)
 }
 
 pub fn join(parent: &[u8], name: &[u8]) -> Vec<u8> {
@@ -47,6 +47,6 @@ mod tests {
         for path in [&b"/a"[..], b"a/", b"a//b", b".", b"..", b"a/../b", b"a\0b"] {
             assert!(!is_valid(path), "{path:?}");
         }
-        assert!(!is_valid(&[b'a'; LONGEST + 1]));
+        assert!(!is_valid(&[b'a'; MAX_LENGTH + 1]));
     }
 }

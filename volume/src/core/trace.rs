@@ -46,9 +46,9 @@ pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
 /// A bypass or a direct write has surely ended this long after it began.
 const DISTRUST: Duration = Duration::from_secs(60);
 /// More direct writes without a reported end count as a bypass. This limits the memory.
-const MOST_UNFINISHED: usize = 1 << 16;
+const MAX_UNFINISHED: usize = 1 << 16;
 /// A direct write of more bytes counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
-const LONGEST_DIRECT: u64 = 1 << 31;
+const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
 /// The kernel reports a folio just before a sync can find it. So a folio that was reported this recently may stay dirty.
 const FRESH: Duration = Duration::from_millis(100);
@@ -119,24 +119,26 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// `hears_ends`: the kernel has [`DIRECT_END`]. Without it, a direct write that began just before `now` is never reported. So a file that
+    /// `has_end_events`: the kernel has [`DIRECT_END`]. Without it, a direct write that began just before `now` is never reported. So a file that
     /// gets direct writes is read completely until that write has surely ended.
-    pub fn new(now: Duration, hears_ends: bool) -> Writes {
+    pub fn new(now: Duration, has_end_events: bool) -> Writes {
         Writes {
             spans: BTreeMap::new(),
             unfinished: BTreeMap::new(),
-            is_new_until: if hears_ends { now } else { now + DISTRUST },
+            is_new_until: if has_end_events { now } else { now + DISTRUST },
             unknown_until: None,
         }
     }
 
     pub fn note(&mut self, change: &Change, page_bytes: u64, now: Duration) {
-        let has_room = self.unfinished.len() < MOST_UNFINISHED;
+        let has_capacity = self.unfinished.len() < MAX_UNFINISHED;
         match change {
             Change::Dirty(page) => self.report(&folio(*page, page_bytes), now),
             Change::Began(bytes) | Change::Ended(bytes) if bytes.is_empty() => {}
             Change::Began(bytes)
-                if bytes.end - bytes.start <= LONGEST_DIRECT && has_room && self.is_new_until <= now =>
+                if bytes.end - bytes.start <= MAX_DIRECT_BYTES
+                    && has_capacity
+                    && self.is_new_until <= now =>
             {
                 let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
                 *known = (known.0.min(bytes.start), now);

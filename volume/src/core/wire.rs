@@ -1,6 +1,6 @@
 //! The wire format. Never reuse a tag.
 //!
-//! Each side first sends a greeting: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow:
+//! Each side first sends a handshake: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow:
 //! a length of 32 bits, then a [`Message`] of that length. Numbers are big-endian. An empty frame only shows that its sender is alive.
 //!
 //! ```text
@@ -11,8 +11,8 @@
 //! target:  Finished
 //! ```
 //!
-//! A session of `copies.rs` has several folders. The target lists one after the other. The source begins the changes of each folder with
-//! `Select`, and ends an instant with `Commit`. The target answers that with `Synced`, too.
+//! A session of `replication.rs` has several folders. The target lists one after the other. The source begins the changes of each folder with
+//! `Select`, and ends a recovery point with `Commit`. The target answers that with `Synced`, too.
 //!
 //! Either side may send `Failed` at any time, which ends the session.
 
@@ -26,22 +26,22 @@ const MAGIC: &[u8; 8] = b"skep-vol";
 const OLDEST: u16 = 1;
 const NEWEST: u16 = 1;
 /// The longest frame in bytes.
-pub const LONGEST_FRAME: usize = 2 << 20;
+pub const MAX_FRAME_BYTES: usize = 2 << 20;
 /// The most extended attributes of one file, and the most bytes in them.
-pub const MOST_XATTRS: usize = 4096;
-pub const MOST_XATTR_BYTES: usize = 1 << 20;
+pub const MAX_XATTRS: usize = 4096;
+pub const MAX_XATTR_BYTES: usize = 1 << 20;
 
-pub type Greeting = [u8; 12];
+pub type Handshake = [u8; 12];
 
-pub fn greeting() -> Greeting {
-    let mut greeting = [0; 12];
-    greeting[..8].copy_from_slice(MAGIC);
-    greeting[8..10].copy_from_slice(&OLDEST.to_be_bytes());
-    greeting[10..].copy_from_slice(&NEWEST.to_be_bytes());
-    greeting
+pub fn handshake() -> Handshake {
+    let mut handshake = [0; 12];
+    handshake[..8].copy_from_slice(MAGIC);
+    handshake[8..10].copy_from_slice(&OLDEST.to_be_bytes());
+    handshake[10..].copy_from_slice(&NEWEST.to_be_bytes());
+    handshake
 }
 
-pub fn check_greeting(theirs: &Greeting) -> Result<(), Error> {
+pub fn check_handshake(theirs: &Handshake) -> Result<(), Error> {
     if !theirs.starts_with(MAGIC) {
         return Err(Error::Protocol("its greeting belongs to another protocol"));
     }
@@ -145,10 +145,10 @@ pub enum Body {
     Checksum(u64),
 }
 
-/// With the changes so far, the target has the source's folders as they were at one instant.
+/// With the changes so far, the target has the source's folders as they were at one point in time.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct Commit {
-    /// The instant by the source's clock, in nanoseconds since 1970.
+    /// The time by the source's clock, in nanoseconds since 1970.
     #[prost(int64, tag = "1")]
     pub at: i64,
     /// For how many milliseconds the source's programs were frozen.
@@ -220,7 +220,7 @@ impl Attributes {
         self.mode <= 0o7777
             && self.owner.max(self.group) < u32::MAX
             && self.modified.nanos.max(self.accessed.nanos) < 1_000_000_000
-            && self.xattrs.len() <= MOST_XATTRS
+            && self.xattrs.len() <= MAX_XATTRS
     }
 }
 
@@ -246,12 +246,15 @@ mod tests {
 
     #[test]
     fn a_newer_node_is_accepted_while_it_speaks_our_version() {
-        assert_eq!(&greeting(), b"skep-vol\0\x01\0\x01");
-        assert_eq!(check_greeting(b"skep-vol\0\x01\0\x07"), Ok(()));
+        assert_eq!(&handshake(), b"skep-vol\0\x01\0\x01");
+        assert_eq!(check_handshake(b"skep-vol\0\x01\0\x07"), Ok(()));
         assert_eq!(
-            check_greeting(b"skep-vol\0\x02\0\x07"),
+            check_handshake(b"skep-vol\0\x02\0\x07"),
             Err(Error::Version { ours: 1, theirs: 7 })
         );
-        assert!(matches!(check_greeting(b"HTTP/1.1 200"), Err(Error::Protocol(_))));
+        assert!(matches!(
+            check_handshake(b"HTTP/1.1 200"),
+            Err(Error::Protocol(_))
+        ));
     }
 }

@@ -5,7 +5,7 @@ use rustix::io::{Errno, Result};
 
 use super::folder::Handle;
 use crate::core::entry::{Entry, Kind, Time};
-use crate::core::wire::{Attributes, MOST_XATTR_BYTES, MOST_XATTRS, Xattr};
+use crate::core::wire::{Attributes, MAX_XATTR_BYTES, MAX_XATTRS, Xattr};
 
 /// The kernel's limit for the list of names, and for one value, in bytes.
 const XATTR_MAX: usize = 64 << 10;
@@ -24,7 +24,7 @@ pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
             result => result?,
         };
         bytes += name.len() + length;
-        if bytes > MOST_XATTR_BYTES || xattrs.len() == MOST_XATTRS {
+        if bytes > MAX_XATTR_BYTES || xattrs.len() == MAX_XATTRS {
             return Err(Errno::TOOBIG);
         }
         xattrs.push(Xattr {

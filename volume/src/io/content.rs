@@ -21,10 +21,10 @@ pub struct Job<'a> {
     pub entry: &'a Entry,
     /// A snapshot of the file, which is read instead of the file.
     pub snapshot: Option<&'a File>,
-    part: Part,
+    region: Region,
 }
 
-enum Part {
+enum Region {
     Spans(Range<u64>),
     Blocks(Marks),
 }
@@ -39,7 +39,7 @@ pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<
         path,
         entry,
         snapshot: None,
-        part: Part::Spans(start..count.min(start + step)),
+        region: Region::Spans(start..count.min(start + step)),
     })
 }
 
@@ -52,7 +52,7 @@ pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks
         path,
         entry,
         snapshot: None,
-        part: Part::Blocks(spans.iter().copied().collect()),
+        region: Region::Blocks(spans.iter().copied().collect()),
     };
     spans.chunks(64).map(job).collect()
 }
@@ -60,9 +60,9 @@ pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks
 impl Job<'_> {
     /// Holes count, too.
     pub fn bytes(&self) -> u64 {
-        match &self.part {
-            Part::Spans(spans) => self.entry.stamp.size.min(spans.end * SPAN) - spans.start * SPAN,
-            Part::Blocks(marks) => blocks::marked_bytes(marks.values()),
+        match &self.region {
+            Region::Spans(spans) => self.entry.stamp.size.min(spans.end * SPAN) - spans.start * SPAN,
+            Region::Blocks(marks) => blocks::marked_bytes(marks.values()),
         }
     }
 }
@@ -124,12 +124,12 @@ pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Err
 }
 
 /// The runs of data in a part of a sparse file.
-pub fn data_in(file: &File, part: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
-    let (mut extents, mut runs, mut offset) = (Extents { file, current: 0..0 }, Vec::new(), part.start);
-    while offset < part.end {
+pub fn data_in(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
+    let (mut extents, mut runs, mut offset) = (Extents { file, current: 0..0 }, Vec::new(), range.start);
+    while offset < range.end {
         let start = extents.next_data(offset)?;
         offset = extents.current.end;
-        runs.extend((start < part.end).then(|| start..offset.min(part.end)));
+        runs.extend((start < range.end).then(|| start..offset.min(range.end)));
     }
     Ok(runs)
 }
@@ -170,9 +170,9 @@ fn read_job(
         }
         Ok(())
     };
-    match &job.part {
-        Part::Spans(spans) => read(spans.clone(), u64::MAX),
-        Part::Blocks(marks) => marks
+    match &job.region {
+        Region::Spans(spans) => read(spans.clone(), u64::MAX),
+        Region::Blocks(marks) => marks
             .iter()
             .try_for_each(|(span, bits)| read(*span..span + 1, *bits)),
     }

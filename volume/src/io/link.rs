@@ -18,12 +18,12 @@ use crate::error::Error;
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(30);
 /// How long a side that has ended waits for its last message to arrive, or for that of the peer.
-const FAREWELL: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The frames in each queue.
 const QUEUE: usize = 16;
 const BUFFER: usize = 64 << 10;
 /// The most bytes that [`Link::hold`] keeps in memory.
-const MOST_HELD: usize = 256 << 20;
+const MAX_HELD_BYTES: usize = 256 << 20;
 
 type Received = (Vec<u8>, Body);
 
@@ -61,7 +61,7 @@ pub async fn cancellable<T: Send + 'static>(
 pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, Pump) {
     let (outgoing, mut to_write) = mpsc::channel(QUEUE);
     let (was_read, incoming) = mpsc::channel(QUEUE);
-    let (report, fault) = watch::channel(None);
+    let (report, failure) = watch::channel(None);
     let task = tokio::spawn(async move {
         let (reader, writer) = tokio::io::split(stream);
         let mut reading = pin!(async {
@@ -73,7 +73,7 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
             written = write_frames(BufWriter::with_capacity(BUFFER, writer), &mut to_write) => match written {
                 Ok(()) => reading.await,
                 // The peer may have said why it closed the connection.
-                Err(error) => timeout(FAREWELL, reading).await.unwrap_or_else(|_| broken(&error)),
+                Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| broken(&error)),
             },
         };
         // The queues close after this, so whoever finds them closed also finds the cause.
@@ -82,7 +82,7 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
     let link = Link {
         outgoing,
         incoming: Mutex::new(incoming),
-        fault: fault.clone(),
+        failure: failure.clone(),
         sent: AtomicU64::new(0),
         held: Mutex::new(None),
     };
@@ -90,7 +90,7 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
         link,
         Pump {
             task: task.abort_handle(),
-            fault,
+            failure,
         },
     )
 }
@@ -98,22 +98,22 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
 /// The owner of the pump. Dropping it closes the stream, and makes all calls of the [`Link`] fail.
 pub struct Pump {
     task: AbortHandle,
-    fault: watch::Receiver<Option<Error>>,
+    failure: watch::Receiver<Option<Error>>,
 }
 
 impl Pump {
     /// Waits until the connection has ended, and returns the cause.
     pub async fn ended(&mut self) -> Error {
-        let fault = self.fault.wait_for(Option::is_some).await;
-        fault
+        let failure = self.failure.wait_for(Option::is_some).await;
+        failure
             .ok()
-            .and_then(|fault| fault.clone())
+            .and_then(|failure| failure.clone())
             .unwrap_or(Error::Cancelled)
     }
 
     /// Gives the last messages time to arrive, after the [`Link`] was dropped. Closing a socket with unread data could discard them.
     pub async fn close(&mut self) {
-        if timeout(FAREWELL, self.ended()).await.is_err() {
+        if timeout(LINGER_TIMEOUT, self.ended()).await.is_err() {
             self.task.abort();
         }
     }
@@ -129,7 +129,7 @@ impl Drop for Pump {
 pub struct Link {
     outgoing: mpsc::Sender<Vec<u8>>,
     incoming: Mutex<mpsc::Receiver<Received>>,
-    fault: watch::Receiver<Option<Error>>,
+    failure: watch::Receiver<Option<Error>>,
     sent: AtomicU64,
     /// The frames that wait for [`Link::release`], and their bytes.
     held: Mutex<Option<(Vec<Vec<u8>>, usize)>>,
@@ -146,7 +146,7 @@ impl Link {
         };
         *bytes += frame.len();
         frames.push(frame);
-        match held.take_if(|(_, bytes)| *bytes > MOST_HELD) {
+        match held.take_if(|(_, bytes)| *bytes > MAX_HELD_BYTES) {
             Some((frames, _)) => self.pass_on(frames),
             None => Ok(()),
         }
@@ -165,19 +165,19 @@ impl Link {
     }
 
     fn pass_on(&self, frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Error> {
-        let send = |frame| self.outgoing.blocking_send(frame).map_err(|_| self.fault());
+        let send = |frame| self.outgoing.blocking_send(frame).map_err(|_| self.failure());
         frames.into_iter().try_for_each(send)
     }
 
     /// The next message. Its path is valid.
     pub fn receive(&self) -> Result<Received, Error> {
-        self.incoming.lock().blocking_recv().ok_or_else(|| self.fault())
+        self.incoming.lock().blocking_recv().ok_or_else(|| self.failure())
     }
 
     /// Fails if the connection has ended. Long work calls this often, so that it can be cancelled.
     pub fn check(&self) -> Result<(), Error> {
         if self.outgoing.is_closed() {
-            Err(self.fault())
+            Err(self.failure())
         } else {
             Ok(())
         }
@@ -199,8 +199,8 @@ impl Link {
         self.send(b"", Body::Failed(failure)).unwrap_or_default();
     }
 
-    fn fault(&self) -> Error {
-        self.fault.borrow().clone().unwrap_or(Error::Cancelled)
+    fn failure(&self) -> Error {
+        self.failure.borrow().clone().unwrap_or(Error::Cancelled)
     }
 }
 
@@ -208,7 +208,7 @@ async fn write_frames(
     mut writer: impl AsyncWrite + Unpin,
     frames: &mut mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<()> {
-    writer.write_all(&wire::greeting()).await?;
+    writer.write_all(&wire::handshake()).await?;
     loop {
         if frames.is_empty() {
             writer.flush().await?;
@@ -227,14 +227,14 @@ async fn read_frames(
     mut reader: impl AsyncRead + Unpin,
     messages: &mpsc::Sender<Received>,
 ) -> Result<std::convert::Infallible, Error> {
-    let mut greeting = wire::Greeting::default();
-    fill(&mut reader, &mut greeting).await?;
-    wire::check_greeting(&greeting)?;
+    let mut handshake = wire::Handshake::default();
+    fill(&mut reader, &mut handshake).await?;
+    wire::check_handshake(&handshake)?;
     loop {
         let mut length = [0; 4];
         fill(&mut reader, &mut length).await?;
         let length = u32::from_be_bytes(length) as usize;
-        if length > wire::LONGEST_FRAME {
+        if length > wire::MAX_FRAME_BYTES {
             return Err(Error::Protocol("it is too long"));
         }
         if length > 0 {
@@ -289,7 +289,7 @@ mod tests {
     async fn a_silent_peer_ends_the_connection() {
         let (left, mut right) = duplex(16);
         let (link, mut pump) = connect(left);
-        right.write_all(&wire::greeting()).await.unwrap();
+        right.write_all(&wire::handshake()).await.unwrap();
         let start = Instant::now();
         let error = pump.ended().await;
         assert_eq!(start.elapsed(), SILENCE);
@@ -304,7 +304,7 @@ mod tests {
     async fn a_long_frame_is_refused_before_it_is_read() {
         let (left, mut right) = duplex(1024);
         let (_link, mut pump) = connect(left);
-        right.write_all(&wire::greeting()).await.unwrap();
+        right.write_all(&wire::handshake()).await.unwrap();
         right.write_u32(u32::MAX).await.unwrap();
         assert_eq!(pump.ended().await, Error::Protocol("it is too long"));
     }

@@ -32,9 +32,9 @@ const BUFFER_KIB: (usize, usize) = (8192, 512);
 /// The buffers are emptied this often.
 const READ: Duration = Duration::from_millis(100);
 /// The kernel takes a filter of less than 4,096 bytes, and an inode needs up to 20 on a disk of 4 PiB.
-const MOST_INODES: usize = 200;
+const MAX_INODES: usize = 200;
 /// After this many reads without an end, the events come faster than they can be read.
-const MOST_READS: usize = 20_000;
+const MAX_READS: usize = 20_000;
 
 static SHARED: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
 
@@ -70,9 +70,9 @@ impl Watch {
     pub fn follow(&self, inodes: &[u64]) -> io::Result<()> {
         let mut tracer = self.tracer.lock();
         let mut old = tracer.watches.remove(&self.number).unwrap_or_default();
-        let room = MOST_INODES.saturating_sub(tracer.watches.values().map(BTreeMap::len).sum());
+        let room = MAX_INODES.saturating_sub(tracer.watches.values().map(BTreeMap::len).sum());
         let inodes: BTreeSet<u64> = inodes.iter().take(room).copied().collect();
-        let unseen = || Writes::new(now(), tracer.hears_ends);
+        let unseen = || Writes::new(now(), tracer.has_end_events);
         let new = inodes
             .into_iter()
             .map(|inode| (inode, old.remove(&inode).unwrap_or_else(unseen)))
@@ -129,7 +129,7 @@ impl Watch {
             .iter()
             .map(|inode| Some(changes.get(inode)?.as_ref().map(|marks| marks.contains_key(&0))))
             .collect();
-        let direct = self.tracer.lock().hears_ends.then_some(true);
+        let direct = self.tracer.lock().has_end_events.then_some(true);
         match seen == [Some(Some(true)), Some(direct), Some(None), Some(None)] {
             true => Ok(()),
             false => Err(io::Error::other(format!("its self-test has failed ({seen:?})"))),
@@ -175,7 +175,7 @@ struct Tracer {
     /// The start of a line that is not complete yet.
     rest: Vec<u8>,
     page_bytes: u64,
-    hears_ends: bool,
+    has_end_events: bool,
     last_number: u64,
     watches: BTreeMap<u64, BTreeMap<u64, Writes>>,
 }
@@ -231,7 +231,7 @@ impl Tracer {
             .unsigned_abs();
         Ok(Tracer {
             pipe,
-            hears_ends: file("events").join(DIRECT_END).exists(),
+            has_end_events: file("events").join(DIRECT_END).exists(),
             events: events
                 .map(|(name, condition)| (file("events").join(name), condition))
                 .collect(),
@@ -263,19 +263,19 @@ impl Tracer {
 
     fn read_events(&mut self) {
         let mut buffer = [0; 8192];
-        for _ in 0..MOST_READS {
+        for _ in 0..MAX_READS {
             match self.pipe.read(&mut buffer) {
                 Ok(count @ 1..) => self.rest.extend(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.is_tracing() => return,
                 _ => break,
             }
-            let whole = self
+            let complete = self
                 .rest
                 .iter()
                 .rposition(|byte| *byte == b'\n')
                 .map_or(0, |end| end + 1);
-            let lines: Vec<u8> = self.rest.drain(..whole).collect();
+            let lines: Vec<u8> = self.rest.drain(..complete).collect();
             String::from_utf8_lossy(&lines)
                 .lines()
                 .for_each(|line| self.note(parse(line)));

@@ -105,7 +105,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn describe(&mut self, path: &[u8], found: Result<Handle, Errno>) -> Result<Option<Entry>, Error> {
-        if path.len() > path::LONGEST {
+        if path.len() > path::MAX_LENGTH {
             return Err(Error::Unsupported {
                 path: path::show(path),
                 reason: "its path is longer than 16384 bytes",

@@ -1,4 +1,4 @@
-//! Measures a folder, and the free room on its disk.
+//! Measures a folder, and the free space on its disk.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -23,13 +23,13 @@ pub struct Size {
 
 /// The bytes of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// Without the reserve for root.
     pub free: u64,
     pub total: u64,
 }
 
-impl Room {
+impl DiskSpace {
     /// The bytes that may be written if `keep_free` must stay free.
     pub fn spare(self, keep_free: u64) -> u64 {
         // Some file systems, such as ramfs, report no size at all.
@@ -65,9 +65,9 @@ pub async fn measure(folder: &Path, options: Options) -> Result<Size, Error> {
     .await
 }
 
-/// The room on the file system of a folder on the target. The folder must exist.
-pub fn room(folder: &Path) -> Result<Room, Error> {
-    room_of(&open_through_links(folder, "target")?)
+/// The space on the file system of a folder on the target. The folder must exist.
+pub fn disk_space(folder: &Path) -> Result<DiskSpace, Error> {
+    disk_space_of(&open_through_links(folder, "target")?)
 }
 
 /// The number of the mount that a folder is on. `rename(2)` works only within one mount, even if two mounts show one file system.
@@ -83,9 +83,9 @@ fn open_through_links(folder: &Path, side: &'static str) -> Result<Folder, Error
     Folder::open(folder.canonicalize().as_deref().unwrap_or(folder), side)
 }
 
-pub fn room_of(folder: &Folder) -> Result<Room, Error> {
+pub fn disk_space_of(folder: &Folder) -> Result<DiskSpace, Error> {
     let system = rustix::fs::fstatvfs(folder.root()).map_err(folder.error("measure", b""))?;
-    Ok(Room {
+    Ok(DiskSpace {
         free: system.f_bavail.saturating_mul(system.f_frsize),
         total: system.f_blocks.saturating_mul(system.f_frsize),
     })

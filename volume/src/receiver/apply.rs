@@ -13,19 +13,19 @@ use crate::error::Error;
 use crate::io::attributes;
 use crate::io::folder::{Folder, Handle, make};
 use crate::io::link::GoOn;
-use crate::io::size::room_of;
+use crate::io::size::disk_space_of;
 
 /// Up to this many changed files are synced one by one. `syncfs` also waits for the data of all other programs, which can take long.
-const MOST_SINGLE_SYNCS: usize = 128;
-/// The free room is checked again after this many bytes. A new name counts as one block of the disk.
-const ROOM_CHECK: u64 = 4 << 20;
+const MAX_SINGLE_SYNCS: usize = 128;
+/// The free space is checked again after this many bytes. A new name counts as one block of the disk.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const BYTES_OF_NAME: u64 = 4096;
 
 pub struct Target<'a> {
     folder: &'a Folder,
     go_on: GoOn<'a>,
     keep_free: u64,
-    /// The bytes that may be written before the next check of the free room.
+    /// The bytes that may be written before the next check of the free space.
     allowance: u64,
     /// The file that was written last.
     open: Option<(Vec<u8>, File)>,
@@ -173,13 +173,15 @@ impl<'a> Target<'a> {
         if let Some(paths) = &mut self.unsynced {
             paths.insert(path.to_vec());
         }
-        self.unsynced.take_if(|paths| paths.len() > MOST_SINGLE_SYNCS);
+        self.unsynced.take_if(|paths| paths.len() > MAX_SINGLE_SYNCS);
     }
 
-    /// Fails if writing `bytes` could leave less room than must stay free.
+    /// Fails if writing `bytes` could leave less space than must stay free.
     fn reserve(&mut self, path: &[u8], bytes: u64) -> Result<(), Error> {
         if self.allowance < bytes {
-            self.allowance = room_of(self.folder)?.spare(self.keep_free).min(ROOM_CHECK);
+            self.allowance = disk_space_of(self.folder)?
+                .spare(self.keep_free)
+                .min(SPACE_CHECK_BYTES);
         }
         self.allowance = self
             .allowance

@@ -37,7 +37,7 @@ async fn attack(changes: Vec<(&str, Body)>) -> String {
     };
     let links = [("up", symlink("..")), ("link", symlink("../victim"))];
     let (mut sender, stream) = duplex(1 << 20);
-    sender.write_all(&wire::greeting()).await.unwrap();
+    sender.write_all(&wire::handshake()).await.unwrap();
     // The last message is no change, so the receiver always ends with an error.
     for (path, change) in links.into_iter().chain(changes).chain([("", Body::Listed(()))]) {
         let frame = wire::encode(path.as_bytes(), change);

@@ -10,7 +10,7 @@ use crate::io::link::{self, Link, Pump, blocking};
 
 /// Another pass cannot save much time after a pass that is as short as this.
 const SHORT: Duration = Duration::from_millis(500);
-const MOST_PASSES: usize = 6;
+const MAX_PASSES: usize = 6;
 
 /// After an error, or after one of its futures was dropped, a driver is of no more use. Dropping the driver stops its work.
 pub struct Driver<S> {
@@ -50,7 +50,7 @@ impl<S: Send + 'static> Driver<S> {
     /// Repeats passes while they get clearly shorter, and returns the last pass.
     pub async fn catch_up(&mut self, live: fn(&mut S, &Link) -> Result<Pass, Error>) -> Result<Pass, Error> {
         let mut pass = self.run(live).await?;
-        for _ in 1..MOST_PASSES {
+        for _ in 1..MAX_PASSES {
             let before = pass.took;
             if before <= SHORT {
                 break;

@@ -224,8 +224,8 @@ impl Session {
     }
 }
 
-pub fn expect(link: &Link, answer: &Body) -> Result<(), Error> {
-    if link.receive()?.1 != *answer {
+pub fn expect(link: &Link, response: &Body) -> Result<(), Error> {
+    if link.receive()?.1 != *response {
         return Err(Error::Protocol("it is not the expected answer"));
     }
     Ok(())

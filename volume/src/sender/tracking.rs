@@ -10,9 +10,9 @@ use crate::io::folder::Folder;
 use crate::io::pages::{Changes, Watch};
 
 /// Reading a smaller file completely takes only milliseconds.
-const LEAST_BYTES: u64 = 20 << 20;
+const MIN_BYTES: u64 = 20 << 20;
 /// The sessions of a process share the kernel's filter.
-const MOST_FILES: usize = 120;
+const MAX_FILES: usize = 120;
 
 #[derive(Default)]
 pub struct Tracking {
@@ -32,13 +32,13 @@ impl Tracking {
         let mut large: Vec<_> = tree
             .values()
             .map(|entry| entry.stamp)
-            .filter(|stamp| stamp.size >= LEAST_BYTES)
+            .filter(|stamp| stamp.size >= MIN_BYTES)
             .collect();
         large.sort_by_key(|stamp| Reverse(stamp.size));
         self.inodes = Some(
             large
                 .iter()
-                .take(MOST_FILES)
+                .take(MAX_FILES)
                 .map(|stamp| stamp.inode.number)
                 .collect(),
         );

@@ -24,16 +24,16 @@ use crate::io::pages::{Changes, now};
 use crate::io::threads;
 
 /// Reading a smaller file takes less time than a snapshot of it.
-const LEAST_FOR_SNAPSHOT: u64 = 1 << 20;
+const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;
 /// A snapshot first writes the file's dirty pages to disk. Reading fewer changed bytes takes less time.
-const LEAST_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
+const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
 /// Each snapshot is an open file.
-const MOST_SNAPSHOTS: usize = 256;
+const MAX_SNAPSHOTS: usize = 256;
 
 /// A file is read completely again this long after it was first read in parts. That would mend what the kernel's trace has missed.
-const WHOLE_AGAIN: Duration = Duration::from_secs(3600);
+const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
 /// A file that has grown by more spans is read completely, which skips holes faster.
-const MOST_NEW_SPANS: u64 = 1 << 16;
+const MAX_NEW_SPANS: u64 = 1 << 16;
 
 /// A file whose contents are sent later, as they were during the pass.
 pub struct Snapshot {
@@ -88,12 +88,12 @@ impl Transfer<'_> {
                 file.settled = None;
                 self.send_size(file, path, entry.stamp.size)?;
                 let is_much = match &marks {
-                    Some(marks) => blocks::marked_bytes(marks.values()) >= LEAST_CHANGED_FOR_SNAPSHOT,
-                    None => entry.stamp.size >= LEAST_FOR_SNAPSHOT,
+                    Some(marks) => blocks::marked_bytes(marks.values()) >= MIN_CHANGED_FOR_SNAPSHOT,
+                    None => entry.stamp.size >= MIN_BYTES_FOR_SNAPSHOT,
                 };
                 if let Some(list) = &mut snapshots
                     && is_much
-                    && list.len() < MOST_SNAPSHOTS
+                    && list.len() < MAX_SNAPSHOTS
                 {
                     // Without a snapshot, the file is read now. That also reports an error of the file itself.
                     if let Ok(file) = content::snapshot(self.folder, path, entry) {
@@ -141,7 +141,7 @@ impl Transfer<'_> {
         // A pass that has not synced leaves dirty pages from before the watch, and the kernel would not report writes to these.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
-        let is_due = !self.is_last && since.is_some_and(|since| now() - since >= WHOLE_AGAIN);
+        let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
         // A long write goes on after it has set the file's time stamp.
         if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
@@ -151,7 +151,7 @@ impl Transfer<'_> {
         file.partly_read_since = since.or_else(|| (!file.is_current(entry)).then(now));
         if file.size != size {
             let new = file.size.min(size) / SPAN..size.div_ceil(SPAN);
-            let new = Some(new).filter(|new| new.end - new.start <= MOST_NEW_SPANS)?;
+            let new = Some(new).filter(|new| new.end - new.start <= MAX_NEW_SPANS)?;
             marks.extend(new.map(|span| (span, u64::MAX)));
         }
         Some(marks)
@@ -257,14 +257,14 @@ fn jobs_of<'a>(number: usize, path: &'a [u8], entry: &'a Entry, marks: Option<&M
 fn changes_of_span(start: u64, data: &[u8], old: &[Hash], new: &[Hash]) -> Vec<Body> {
     let changes = blocks::differences(old, new).into_iter().map(|(run, fill)| {
         let bytes = run.start * BLOCK..data.len().min(run.end * BLOCK);
-        let place = extent(start + bytes.start as u64..start + bytes.end as u64);
+        let range = extent(start + bytes.start as u64..start + bytes.end as u64);
         match fill {
             Fill::Data => Body::Write(Write {
-                offset: place.offset,
+                offset: range.offset,
                 data: data[bytes].to_vec(),
             }),
-            Fill::Zeros => Body::Zeros(place),
-            Fill::Hole => Body::Hole(place),
+            Fill::Zeros => Body::Zeros(range),
+            Fill::Hole => Body::Hole(range),
         }
     });
     changes.collect()

@@ -8,8 +8,8 @@ use tokio::process::Command;
 use tokio::sync::watch;
 
 use super::process::Process;
-use super::protocol::{CopierRequest, Request, SenderRequest};
-use crate::copies::{Commit, Held};
+use super::protocol::{ReplicatorRequest, Request, SenderRequest};
+use crate::replication::{Commit, Held};
 use crate::{Error, Options, Pass, Progress, Size};
 
 /// A folder whose list fits into this many bytes, about 2,000 files, is measured without a worker.
@@ -55,7 +55,7 @@ impl Launcher {
         self.run(stream, Request::Receive { folder }, options).await
     }
 
-    /// See [`crate::copies::hold`].
+    /// See [`crate::replication::hold`].
     pub async fn hold(
         self,
         stream: impl Stream,
@@ -70,7 +70,7 @@ impl Launcher {
             .await
     }
 
-    /// See [`crate::copies::send_back`].
+    /// See [`crate::replication::send_back`].
     pub async fn send_back(
         self,
         stream: impl Stream,
@@ -83,7 +83,7 @@ impl Launcher {
             .await
     }
 
-    /// See [`crate::copies::unpack`].
+    /// See [`crate::replication::unpack`].
     pub async fn unpack(
         self,
         location: PathBuf,
@@ -116,18 +116,18 @@ impl Launcher {
         Ok(Sender { process, progress })
     }
 
-    /// See [`crate::copies::Copier::start`].
-    pub async fn start_copier(
+    /// See [`crate::replication::Replicator::start`].
+    pub async fn start_replicator(
         self,
         stream: impl Stream,
         folders: Vec<PathBuf>,
         options: Options,
-    ) -> Result<Copier, Error> {
+    ) -> Result<Replicator, Error> {
         let mut process = self.spawn(stream)?;
         let () = process
             .call((Request::Copy { folders }, options), |()| {})
             .await?;
-        Ok(Copier(process))
+        Ok(Replicator(process))
     }
 }
 
@@ -161,20 +161,20 @@ impl Sender {
     }
 }
 
-/// A [`crate::copies::Copier`] in a worker, with the same methods and rules.
-pub struct Copier(Process);
+/// A [`crate::replication::Replicator`] in a worker, with the same methods and rules.
+pub struct Replicator(Process);
 
-impl Copier {
+impl Replicator {
     pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
-        self.0.call(CopierRequest::CatchUp, |()| {}).await
+        self.0.call(ReplicatorRequest::CatchUp, |()| {}).await
     }
 
     pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
-        self.0.call(CopierRequest::Capture, |()| {}).await
+        self.0.call(ReplicatorRequest::Capture, |()| {}).await
     }
 
     pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
-        self.0.call(CopierRequest::EndRound(commit), |()| {}).await
+        self.0.call(ReplicatorRequest::EndRound(commit), |()| {}).await
     }
 
     pub async fn broken(&mut self) -> Error {

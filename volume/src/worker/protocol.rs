@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
 
-use crate::copies::Commit;
 use crate::error::Error;
+use crate::replication::Commit;
 
 /// The first request to a transfer worker. It is sent together with the [`Options`](crate::Options).
 #[derive(Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub enum Request {
     Send {
         folder: PathBuf,
     },
-    /// [`CopierRequest`]s follow.
+    /// [`ReplicatorRequest`]s follow.
     Copy {
         folders: Vec<PathBuf>,
     },
@@ -52,7 +52,7 @@ pub enum SenderRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum CopierRequest {
+pub enum ReplicatorRequest {
     CatchUp,
     Capture,
     EndRound(Option<Commit>),

@@ -5,8 +5,8 @@ use std::io;
 use tokio::sync::watch;
 
 use super::channel::{Channel, inherited_socket, serve};
-use super::protocol::{CopierRequest, Request, SenderRequest};
-use crate::copies::{Copier, Held, hold, send_back, unpack};
+use super::protocol::{ReplicatorRequest, Request, SenderRequest};
+use crate::replication::{Held, Replicator, hold, send_back, unpack};
 use crate::{Error, Progress, Sender, measure, receive};
 
 /// The main function of the program that a [`Launcher`](super::Launcher) starts.
@@ -42,7 +42,7 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
             return serve_sender(channel, sender, progress).await;
         }
         Request::Copy { folders } => {
-            return serve_copier(channel, Copier::start(stream, folders, options).await?).await;
+            return serve_replicator(channel, Replicator::start(stream, folders, options).await?).await;
         }
     }
     channel.respond(()).await
@@ -70,18 +70,18 @@ async fn serve_sender(
     channel.respond(pass).await
 }
 
-async fn serve_copier(channel: &mut Channel, mut copier: Copier) -> Result<(), Error> {
+async fn serve_replicator(channel: &mut Channel, mut replicator: Replicator) -> Result<(), Error> {
     channel.respond(()).await?;
     loop {
         let request = tokio::select! {
             request = channel.request() => request?,
-            error = copier.broken() => return Err(error),
+            error = replicator.broken() => return Err(error),
         };
         match request {
-            CopierRequest::CatchUp => channel.respond(copier.catch_up().await?).await?,
-            CopierRequest::Capture => channel.respond(copier.capture().await?).await?,
-            CopierRequest::EndRound(commit) => {
-                copier.end_round(commit).await?;
+            ReplicatorRequest::CatchUp => channel.respond(replicator.catch_up().await?).await?,
+            ReplicatorRequest::Capture => channel.respond(replicator.capture().await?).await?,
+            ReplicatorRequest::EndRound(commit) => {
+                replicator.end_round(commit).await?;
                 channel.respond(()).await?;
             }
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_volume::Error;
-use skep_volume::backups::{Backup, FolderStorage, Identity, Part, Repository, Storage};
+use skep_volume::backups::{Backup, FolderStorage, Identity, Repository, Storage, VolumeDir};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::kinds::EVERYTHING;
@@ -42,7 +42,7 @@ impl Site {
     }
 
     fn save(&self, at: i64) -> Result<Backup, Error> {
-        self.open().save(&at_time(at), &parts(&self.disk.source))
+        self.open().save(&at_time(at), &dirs(&self.disk.source))
     }
 }
 
@@ -61,16 +61,16 @@ fn at_time(at: i64) -> Backup {
     }
 }
 
-fn parts(folder: &Path) -> [Part; 1] {
+fn dirs(folder: &Path) -> [VolumeDir; 1] {
     let (volume, folder) = ("db".to_string(), folder.to_path_buf());
-    [Part { volume, folder }]
+    [VolumeDir { volume, folder }]
 }
 
 /// This is a single test, because the library's pool of threads stays in the mount namespace of the first test that uses it.
 #[test]
-fn backups_are_whole_or_missing() {
+fn backups_are_complete_or_missing() {
     let site = Site::new(Disk::new(EXT4));
-    for part in [
+    for dir in [
         skep_and_restic_restore_everything,
         pruning_keeps_what_the_other_backups_need,
         only_an_empty_snapshot_is_ignored,
@@ -81,7 +81,7 @@ fn backups_are_whole_or_missing() {
     ] {
         let clear = "find . ../target -mindepth 1 -delete; rm -rf ../repository/{data,index,snapshots}";
         sh(&site.disk.source, clear);
-        part(&site);
+        dir(&site);
     }
 }
 
@@ -95,7 +95,7 @@ fn skep_and_restic_restore_everything(site: &Site) {
     let backup = site.save(DAY).unwrap();
     assert_eq!(backup.identities, at_time(DAY).identities);
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
-    site.open().fetch(&backup.id, &parts(target), 0).unwrap();
+    site.open().fetch(&backup.id, &dirs(target), 0).unwrap();
     assert_same(source, &site.disk.target_after_power_cut());
     assert_eq!(sh(target, "du -k sparse | awk '{ print ($1 < 100) }'"), "1\n");
 
@@ -129,8 +129,8 @@ impl Storage for Meddler {
         }
         self.0.list(folder)
     }
-    fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
-        self.0.read(name, part)
+    fn read(&self, name: &str, dir: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+        self.0.read(name, dir)
     }
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
         self.0.write(name, content)
@@ -154,7 +154,7 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
     let meddler = Box::new(Meddler(*storage(), source.clone()));
     let repository = Repository::with_key(meddler, &site.key, Arc::default()).unwrap();
     fails(
-        repository.save(&at_time(DAY), &parts(source)).map(drop),
+        repository.save(&at_time(DAY), &dirs(source)).map(drop),
         "cannot read /volumes/db/shrinks",
     );
     sh(
@@ -168,7 +168,7 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
     let id = site.save(DAY).unwrap().id;
     let fetch = |keep_free| {
         sh(target, "rm -f *");
-        site.open().fetch(&id, &parts(target), keep_free)
+        site.open().fetch(&id, &dirs(target), keep_free)
     };
     fails(fetch(1 << 60), "no room");
     fetch(0).unwrap();
@@ -188,7 +188,7 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
     );
     let open = site.open();
     sh(source, "umount ../repository");
-    fails(open.save(&at_time(DAY), &parts(source)).map(drop), "config");
+    fails(open.save(&at_time(DAY), &dirs(source)).map(drop), "config");
     fails(
         Repository::with_key(storage(), &site.key, Arc::default()).map(drop),
         "finds no repository",
@@ -209,7 +209,7 @@ fn pruning_keeps_what_the_other_backups_need(site: &Site) {
     assert_eq!(site.open().prune("ours", 9 * DAY, &[oldest]), Ok(1));
     assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(1));
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&last));
-    site.open().fetch(&last.id, &parts(&site.disk.target), 0).unwrap();
+    site.open().fetch(&last.id, &dirs(&site.disk.target), 0).unwrap();
     site.disk.assert_copied();
     sh(source, &format!("{RESTIC} check --read-data"));
 }
@@ -222,7 +222,7 @@ fn only_an_empty_snapshot_is_ignored(site: &Site) {
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
     assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(0));
     site.open()
-        .fetch(&backup.id, &parts(&site.disk.target), 0)
+        .fetch(&backup.id, &dirs(&site.disk.target), 0)
         .unwrap();
     site.disk.assert_copied();
 
@@ -240,7 +240,7 @@ fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
     let source = &site.disk.source;
     let fetch = |backup: &Backup| {
         sh(&site.disk.target, "rm -f *");
-        site.open().fetch(&backup.id, &parts(&site.disk.target), 0)
+        site.open().fetch(&backup.id, &dirs(&site.disk.target), 0)
     };
     // An interrupted backup leaves packs without an index.
     sh(source, "head -c 20K /dev/urandom > unindexed");

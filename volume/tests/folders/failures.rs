@@ -4,13 +4,13 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use skep_volume::{Options, room};
+use skep_volume::{Options, disk_space};
 
 use crate::disk::{Disk, EXT4, sh};
 use crate::session::{Session, options};
 
 #[tokio::test]
-async fn a_full_disk_is_named_and_the_copy_resumes_when_there_is_room() {
+async fn a_full_disk_is_named_and_the_copy_resumes_when_there_is_space() {
     let disk = Disk::new(EXT4);
     sh(
         &disk.source,
@@ -22,7 +22,7 @@ async fn a_full_disk_is_named_and_the_copy_resumes_when_there_is_room() {
         ..options()
     };
     assert_eq!(Session::with(&disk, careful).await.unwrap().fail().await, full);
-    assert!(room(&disk.target).unwrap().free >= 6 << 20);
+    assert!(disk_space(&disk.target).unwrap().free >= 6 << 20);
     assert_eq!(Session::start(&disk).await.fail().await, full);
 
     sh(&disk.source, "mount -o remount,size=32M ../target");

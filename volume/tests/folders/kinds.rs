@@ -63,7 +63,7 @@ async fn a_small_last_pass_is_on_disk() {
 }
 
 #[tokio::test]
-async fn holes_stay_holes_and_zeros_keep_their_room() {
+async fn holes_stay_holes_and_zeros_keep_their_space() {
     let disk = Disk::new(EXT4);
     sh(
         &disk.source,

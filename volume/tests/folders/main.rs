@@ -2,11 +2,11 @@
 #![cfg(test)]
 
 mod backups;
-mod copies;
 mod disk;
 mod failures;
 mod kinds;
 mod passes;
 mod random;
+mod replication;
 mod session;
 mod traced;

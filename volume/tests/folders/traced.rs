@@ -111,10 +111,10 @@ async fn direct_writes_are_found_without_reading_the_whole_file() {
     );
     let read = session.pass().await.read;
     // Linux 6.1 does not report the end of a direct write, so a pass reads the whole file during the first minute.
-    let hears_ends = std::fs::read_to_string("/proc/kallsyms")
+    let has_end_events = std::fs::read_to_string("/proc/kallsyms")
         .unwrap()
         .contains("trace_event_raw_event_iomap_dio_complete");
-    assert_eq!(read, if hears_ends { 16 << 10 } else { 24 * MIB });
+    assert_eq!(read, if has_end_events { 16 << 10 } else { 24 * MIB });
     let mut writer = Command::new("/usr/bin/python3");
     let mut writer = writer
         .args(["-c", INNODB])

@@ -1,11 +1,11 @@
 //! `cargo xtask bench data`: moves a folder between two nodes, and measures the service's silence and the bytes of the last pass. Two
-//! passes of rsync copy the same folder in the same run. Then `data/copies.rs` measures a copy of the folder.
+//! passes of rsync copy the same folder in the same run. Then `data/replication.rs` measures a copy of the folder.
 //!
 //! After the first pass, 1 % of the folder's 8 KiB pages change at random. The last pass has to find and to send all of these changes
 //! while the service is stopped.
 
-mod copies;
 mod folder;
+mod replication;
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ trap 'until [ -e /db/go ]; do sleep 0.05; done; now >> /db/times; exit' TERM; no
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The size of the data in MB. The disk needs room for three times as much.
+    /// The size of the data in MB. The disk needs space for three times as much.
     #[arg(long, default_value_t = 10_000, default_value_if("smoke", "true", "4"))]
     megabytes: u64,
     /// The file systems to measure on.
@@ -96,7 +96,7 @@ pub fn run(options: &Options) -> Result<()> {
             let container = swarm::containers(&cluster, "db")?
                 .pop()
                 .context("the service does not run")?;
-            copies::measure(
+            replication::measure(
                 source,
                 target,
                 &container,
@@ -111,7 +111,7 @@ pub fn run(options: &Options) -> Result<()> {
             100.0 * copy.idle,
             100.0 * copy.without_copy,
             100.0 * sent / megabytes as f64,
-            1000.0 * copy.longest_freeze,
+            1000.0 * copy.max_freeze,
             copy.highest_age
         ));
         records.push(json!({"file_system": system, "way": "copy", "megabytes": megabytes, "every_s": options.every, "figures": copy}));

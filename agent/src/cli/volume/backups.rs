@@ -7,13 +7,13 @@ use jiff::tz::TimeZone;
 use skep_swarm::model::{SECOND, VolumeJobKind};
 use skep_volume::backups::Backup;
 
-use super::copies;
 use super::jobs::{self, Origin, request};
+use super::replication;
 use crate::backups::requests::{Request, Site};
 use crate::cli::migrate::confirm;
 use crate::cli::show::table;
 use crate::cli::stats::bytes;
-use crate::copies::requests::{Nearest, Request as CopyRequest};
+use crate::replication::requests::{Nearest, Request as ReplicationRequest};
 
 /// A backup may be this far ahead of this host's clock.
 const MAX_CLOCK_SKEW_S: i64 = 300;
@@ -121,7 +121,7 @@ pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&
 }
 
 pub fn show(backup: &Backup, own_swarm: &str) {
-    let (id, when, old) = (backup.short_id(), local(backup.at), copies::since(backup.at));
+    let (id, when, old) = (backup.short_id(), local(backup.at), replication::since(backup.at));
     let swarm = if backup.swarm == own_swarm {
         ""
     } else {
@@ -163,7 +163,7 @@ async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> 
         Origin {
             backup: backup.id.clone(),
             backup_at: backup.at,
-            copy: None,
+            recovery_point: None,
         },
     ))
 }
@@ -197,29 +197,30 @@ pub fn local(nanos: i64) -> String {
         .to_string()
 }
 
-/// Finds and shows the copy's instant for `--at`.
-async fn find_copy(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Site, Origin)>> {
+/// Finds and shows the copy's recovery point for `--at`.
+async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Site, Origin)>> {
     let Some(text) = &choice.at else { return Ok(None) };
     let (at, mut site) = (parse_time(text, &TimeZone::system())?, which.site().await?);
     let (node_id, volume) = (site.node_id.clone(), which.volume().to_string());
-    let found: Option<Nearest> = copies::request(CopyRequest::Nearest { node_id, volume, at }).await?;
+    let found: Option<Nearest> =
+        replication::request(ReplicationRequest::Nearest { node_id, volume, at }).await?;
     Ok(found.map(
         |Nearest {
-             instant,
+             recovery_point,
              known_at,
-             holder,
+             standby,
              volumes,
          }| {
             say!(
-                "The copy on {holder} has the data of {} ({} old).",
+                "The copy on {standby} has the data of {} ({} old).",
                 local(known_at),
-                copies::since(known_at)
+                replication::since(known_at)
             );
             site.volumes = volumes;
             (
                 site,
                 Origin {
-                    copy: Some(instant),
+                    recovery_point: Some(recovery_point),
                     ..Origin::default()
                 },
             )
@@ -246,7 +247,7 @@ pub async fn restore(which: Which, choice: Choice, only: bool, yes: bool) -> any
     if let Some(text) = &choice.at {
         ensure_past(text, &TimeZone::system(), Timestamp::now())?;
     }
-    let (mut site, origin) = match find_copy(&which, &choice).await? {
+    let (mut site, origin) = match find_recovery_point(&which, &choice).await? {
         Some(found) => found,
         None => find(&which, &choice).await?,
     };

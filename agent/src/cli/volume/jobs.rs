@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use skep_swarm::model::{CopyInstant, VolumeJobKind};
+use skep_swarm::model::{RecoveryPoint, VolumeJobKind};
 use tokio::time::{Instant, sleep};
 
 use crate::backups::requests::{JobRow, Request, Site};
@@ -15,13 +15,13 @@ use crate::cli::show::table;
 use crate::cli::stats::bytes;
 use crate::core::time::time;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command waits for a manager that does not answer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
-    let answer = post_slowly("backups", json!(request).to_string().into()).await?;
-    serde_json::from_slice(&answer).context("read the agent's answer")
+    let response = post_slowly("backups", json!(request).to_string().into()).await?;
+    serde_json::from_slice(&response).context("read the agent's answer")
 }
 
 pub async fn all() -> anyhow::Result<Vec<JobRow>> {
@@ -32,9 +32,9 @@ pub async fn all() -> anyhow::Result<Vec<JobRow>> {
 #[derive(Clone, Default)]
 pub struct Origin {
     pub backup: String,
-    /// The instant of that backup, in nanoseconds since 1970.
+    /// The time of that backup, in nanoseconds since 1970.
     pub backup_at: i64,
-    pub copy: Option<CopyInstant>,
+    pub recovery_point: Option<RecoveryPoint>,
 }
 
 /// Starts a job on the site's volumes, or on the repository if there is no site. An earlier job on these volumes ends first.
@@ -58,7 +58,7 @@ pub async fn run(
             Origin {
                 backup,
                 backup_at,
-                copy,
+                recovery_point,
             },
         ) = (
             site.map(|site| site.node_id.clone()),
@@ -71,7 +71,7 @@ pub async fn run(
             volumes,
             backup,
             backup_at,
-            copy,
+            recovery_point,
         })
         .await
         {
@@ -107,7 +107,7 @@ pub async fn run(
 
 /// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a new leader.
 async fn follow(id: &str) -> anyhow::Result<JobRow> {
-    let (mut shown, mut heard_at) = (String::new(), Instant::now());
+    let (mut shown, mut last_contact_at) = (String::new(), Instant::now());
     loop {
         let line = match all().await {
             Ok(rows) => {
@@ -118,10 +118,10 @@ async fn follow(id: &str) -> anyhow::Result<JobRow> {
                 if !row.is_open {
                     return Ok(row);
                 }
-                heard_at = Instant::now();
+                last_contact_at = Instant::now();
                 format!("{}: {}", subject(&row), progress(&row))
             }
-            Err(error) if heard_at.elapsed() > PATIENCE => {
+            Err(error) if last_contact_at.elapsed() > WAIT_TIMEOUT => {
                 return Err(error.context("the job may go on: 'skep volume jobs' shows its state"));
             }
             Err(error) => format!("waiting for the managers: {error:#}"),
@@ -130,7 +130,7 @@ async fn follow(id: &str) -> anyhow::Result<JobRow> {
             eprintln!("{line}");
             shown = line;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

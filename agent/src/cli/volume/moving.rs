@@ -9,15 +9,15 @@ use serde_json::json;
 use skep_control::{MoveRequest, MoveRow, Proposal};
 use tokio::time::{Instant, sleep};
 
-use super::words;
+use super::render;
 use crate::cli::ask::{get, tell};
 use crate::cli::migrate::confirm;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Progress within a phase is shown at most this often.
 const SHOW: Duration = Duration::from_secs(2);
 /// How long the command waits for a manager that does not answer, and for tasks to start after a move.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub struct MoveOptions {
@@ -54,7 +54,7 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
     if let (true, Some(staying)) = (is_one, proposal.stays.first()) {
         bail!("{} cannot move: {}", staying.volumes.join(", "), staying.reason);
     }
-    say!("{}", words::proposal(&proposal));
+    say!("{}", render::proposal(&proposal));
     if !proposal.moves.is_empty() {
         confirm(yes, "Move the data?")?;
         let ids = tell(Method::POST, "moves", Some(&json!(proposal))).await?;
@@ -90,8 +90,8 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for id in ids {
         if let Some(row) = follow(id).await? {
-            failures.extend(words::failure(&row));
-            words::outcome(&row).iter().for_each(|line| say!("{line}"));
+            failures.extend(render::failure(&row));
+            render::outcome(&row).iter().for_each(|line| say!("{line}"));
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
@@ -103,7 +103,7 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
     let (mut shown, mut shown_at) = (String::new(), Instant::now());
     let (mut phase, mut phase_since) = (String::new(), Instant::now());
     loop {
-        let Some(row) = all_patiently().await?.into_iter().find(|row| row.id == id) else {
+        let Some(row) = all_with_retries().await?.into_iter().find(|row| row.id == id) else {
             return Ok(None);
         };
         let is_new_phase = row.phase != phase;
@@ -118,33 +118,33 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
             "failed" => row.starting.is_empty() && row.is_finished || phase_since.elapsed() > 5 * SHOW,
             _ => false,
         };
-        if is_over || phase == "moved" && phase_since.elapsed() > PATIENCE {
+        if is_over || phase == "moved" && phase_since.elapsed() > WAIT_TIMEOUT {
             return Ok(Some(row));
         }
-        let line = format!("{}: {}", row.volumes.join(", "), words::progress(&row));
+        let line = format!("{}: {}", row.volumes.join(", "), render::progress(&row));
         if line != shown && (is_new_phase || shown_at.elapsed() >= SHOW) {
             say!("{line}");
             (shown, shown_at) = (line, Instant::now());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The move outlives a restart of this agent and the election of a new leader, so the command waits for both.
-async fn all_patiently() -> anyhow::Result<Vec<MoveRow>> {
-    let (began, mut has_told) = (Instant::now(), false);
+async fn all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
+    let (began, mut has_warned) = (Instant::now(), false);
     loop {
         match all().await {
             Ok(rows) => return Ok(rows),
-            Err(error) if began.elapsed() > PATIENCE => {
+            Err(error) if began.elapsed() > WAIT_TIMEOUT => {
                 return Err(error.context("the move may go on: 'skep volume moves' shows its state"));
             }
-            Err(error) if !std::mem::replace(&mut has_told, true) => {
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 eprintln!("waiting for the managers: {error:#}")
             }
             Err(_) => {}
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use anyhow::{Context, anyhow};
 use jiff::tz::TimeZone;
 use skep_volume::Options;
-use skep_volume::copies::{held, unpack};
+use skep_volume::replication::{held, unpack};
 
 use super::backups::{local, parse_time};
-use crate::copies::shelf::greeting_in;
+use crate::replication::store::stored_handshake;
 
 #[derive(Debug, clap::Args)]
 pub struct UnpackOptions {
@@ -26,8 +26,8 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
     let at = options
         .at
         .map_or(Ok(i64::MAX), |text| parse_time(&text, &TimeZone::system()))?;
-    let greeting = greeting_in(&options.copy)
-        .map_err(|fault| anyhow!("{} is no copy: {}", options.copy.display(), fault.text))?;
+    let handshake = stored_handshake(&options.copy)
+        .map_err(|error| anyhow!("{} is no copy: {}", options.copy.display(), error.text))?;
     let location = options
         .copy
         .join("copy")
@@ -35,7 +35,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         .context("find the copy")?;
     let (held, names) = (
         held(&location)?,
-        greeting.volumes.iter().map(|volume| volume.name.as_str()),
+        handshake.volumes.iter().map(|volume| volume.name.as_str()),
     );
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
     anyhow::ensure!(held.at != 0, "the first copy of {volumes} has never become whole");
@@ -44,7 +44,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         local(held.oldest_at),
         local(held.at)
     );
-    for marker in greeting.volumes.iter().map(|volume| &volume.marker) {
+    for marker in handshake.volumes.iter().map(|volume| &volume.marker) {
         say!(
             "{} is generation {} of volume {}.",
             marker.name,

@@ -6,7 +6,7 @@ use ring::hmac;
 /// The witnesses' UDP port.
 pub const PORT: u16 = 7949;
 /// No packet is longer, in bytes.
-pub const LONGEST: usize = 512;
+pub const MAX_PACKET_BYTES: usize = 512;
 const SIGNATURE: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -18,7 +18,7 @@ pub enum Kind {
     Refused = 2,
 }
 
-/// An answer repeats the question, with another kind.
+/// A response repeats the request, with another kind.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Message {
     #[prost(enumeration = "Kind", tag = "1")]
@@ -27,10 +27,10 @@ pub struct Message {
     pub lease_id: String,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// A random number for each run of the warden, so that an answer to an earlier run does not count.
+    /// A random number for each run of the watchdog, so that a response to an earlier run does not count.
     #[prost(fixed64, tag = "4")]
     pub run: u64,
-    /// When the question was sent, in milliseconds by the warden's clock.
+    /// When the request was sent, in milliseconds by the watchdog's clock.
     #[prost(uint64, tag = "5")]
     pub sent_ms: u64,
     #[prost(string, tag = "6")]

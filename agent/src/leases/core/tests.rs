@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use skep_sim::Chance;
 use skep_swarm::core::state::ClusterState;
-use skep_swarm::core::volume_copies::{failover, items, labels, plan};
+use skep_swarm::core::volume_replication::{failover, items, labels, plan};
 use skep_swarm::model::*;
 
+use super::client::{LeaseClient, Verdict};
 use super::message::Message;
-use super::tenancy::{Tenancy, Verdict};
 use super::witness::Witness;
 
 const STEP: Duration = Duration::from_millis(400);
@@ -26,7 +26,7 @@ const SOURCE: usize = 0;
 enum Bug {
     None,
     WitnessForgetsVotes,
-    WardenForgetsArming,
+    WatchdogForgetsArming,
     WitnessSkipsItsWait,
 }
 
@@ -65,7 +65,7 @@ struct Sim {
     /// Packets from the first node to the second are lost. The managers have the number after the last node.
     cuts: BTreeSet<(usize, usize)>,
     posts: BTreeMap<(usize, u64), Post>,
-    tenancy: Option<Tenancy>,
+    client: Option<LeaseClient>,
     /// The source's clock has stood still, and the source has not been in touch with all witnesses for a second since.
     excuse: Option<usize>,
     is_calm: bool,
@@ -140,21 +140,28 @@ impl Sim {
             hosts,
             cuts,
             posts,
-            tenancy: None,
+            client: None,
             excuse: None,
             is_calm: true,
         }
     }
 
     fn apply(&mut self, change: Change) {
-        let before = (self.state.volume_leases.clone(), self.state.volume_copies.len());
+        let before = (
+            self.state.volume_leases.clone(),
+            self.state.volume_replications.len(),
+        );
         let command = Command {
             now: self.now,
             change: Some(change),
             ticket: None,
         };
         assert_eq!(self.state.apply(self.state.index + 1, &command).refused, None);
-        self.is_planned &= before == (self.state.volume_leases.clone(), self.state.volume_copies.len());
+        self.is_planned &= before
+            == (
+                self.state.volume_leases.clone(),
+                self.state.volume_replications.len(),
+            );
     }
 
     fn send(&mut self, from: usize, to: usize, post: Post) {
@@ -241,9 +248,9 @@ impl Sim {
         if let (Bug::WitnessSkipsItsWait, Some(item)) = (self.bug, &host.item.1) {
             host.witness.consider(item, Duration::ZERO);
         }
-        if let Some(old) = self.tenancy.as_ref().filter(|_| number == SOURCE) {
-            let armed = old.armed().filter(|_| self.bug != Bug::WardenForgetsArming);
-            self.tenancy = Some(Tenancy::new(old.item().clone(), self.chance.number(), armed));
+        if let Some(old) = self.client.as_ref().filter(|_| number == SOURCE) {
+            let armed = old.armed().filter(|_| self.bug != Bug::WatchdogForgetsArming);
+            self.client = Some(LeaseClient::new(old.item().clone(), self.chance.number(), armed));
         }
     }
 
@@ -251,23 +258,23 @@ impl Sim {
         while !std::mem::replace(&mut self.is_planned, true) {
             let chance = &mut self.chance;
             if let Some(planned) = plan::plan(&self.state, self.now, &mut || chance.number().to_string()) {
-                self.apply(Change::PlanCopies(planned));
+                self.apply(Change::PlanReplication(planned));
             }
         }
         let due = self.now - 60 * SECOND;
         for copy in self
             .state
-            .volume_copies
+            .volume_replications
             .clone()
             .values()
-            .filter(|copy| copy.holder.at < due || !copy.is_whole())
+            .filter(|copy| copy.standby.at < due || !copy.is_complete())
         {
-            let status = CopyStatus {
+            let status = ReplicationStatus {
                 port: Some(1),
                 at: self.now,
-                ..CopyStatus::default()
+                ..ReplicationStatus::default()
             };
-            self.apply(Change::ReportCopy(ReportCopy {
+            self.apply(Change::ReportReplication(ReportReplication {
                 id: copy.id.clone(),
                 node_id: copy.to.clone(),
                 status,
@@ -291,19 +298,19 @@ impl Sim {
         let (Some(item), None, clock) = (host.item.1.clone(), host.pause, host.clock) else {
             return;
         };
-        let epoch = match &self.tenancy {
-            Some(tenancy) if number == SOURCE => tenancy.armed(),
+        let epoch = match &self.client {
+            Some(client) if number == SOURCE => client.armed(),
             _ => {
                 host.witness.consider(&item, clock);
                 host.witness.votes.get(&item.terms.id).copied()
             }
         };
-        let is_starving = number == SOURCE
+        let is_expiring = number == SOURCE
             && self
-                .tenancy
+                .client
                 .as_ref()
-                .is_some_and(|tenancy| tenancy.is_starving(clock));
-        if is_starving && self.state.may_run(&name(SOURCE))
+                .is_some_and(|client| client.is_expiring(clock));
+        if is_expiring && self.state.may_run(&name(SOURCE))
             || epoch == Some(item.terms.epoch) && !item.is_reported
         {
             let silence = self.hosts[number]
@@ -316,15 +323,15 @@ impl Sim {
                 node_id: name(number),
                 epoch,
                 silence,
-                is_starving,
+                is_expiring,
             };
             self.send(number, managers, Post::Report(report));
         }
         for to in (0..managers).filter(|to| item.witnesses.contains_key(&name(*to))) {
             if let Some(message) = self
-                .tenancy
+                .client
                 .as_ref()
-                .map(|tenancy| tenancy.renewal(&name(to), clock))
+                .map(|client| client.renewal(&name(to), clock))
             {
                 self.send(SOURCE, to, Post::Packet { to, message });
             }
@@ -336,9 +343,9 @@ impl Sim {
             Post::Report(report) => self.apply(Change::ReportLease(report)),
             Post::Packet { to, .. } | Post::Items { to, .. } if self.hosts[to].pause.is_some() => {}
             Post::Packet { to: SOURCE, message } => self
-                .tenancy
+                .client
                 .iter_mut()
-                .for_each(|tenancy| tenancy.hear(message.clone(), self.hosts[SOURCE].clock)),
+                .for_each(|client| client.handle_response(message.clone(), self.hosts[SOURCE].clock)),
             Post::Packet { to, message } => {
                 let host = &mut self.hosts[to];
                 let item = host
@@ -346,7 +353,7 @@ impl Sim {
                     .1
                     .as_ref()
                     .filter(|item| item.terms.id == message.lease_id);
-                if let Some(message) = item.and_then(|_| host.witness.answer(message, host.clock)) {
+                if let Some(message) = item.and_then(|_| host.witness.handle_request(message, host.clock)) {
                     self.send(to, SOURCE, Post::Packet { to: SOURCE, message });
                 }
             }
@@ -354,11 +361,11 @@ impl Sim {
             Post::Items { to, index, item } => {
                 let is_current = |id: &str| item.as_ref().is_some_and(|item| item.terms.id == id);
                 self.hosts[to].witness.retain(is_current);
-                self.tenancy
-                    .take_if(|tenancy| to == SOURCE && !is_current(&tenancy.item().terms.id));
+                self.client
+                    .take_if(|client| to == SOURCE && !is_current(&client.item().terms.id));
                 if let Some(item) = item.as_ref().filter(|_| to == SOURCE) {
-                    self.tenancy
-                        .get_or_insert_with(|| Tenancy::new(item.clone(), index, None))
+                    self.client
+                        .get_or_insert_with(|| LeaseClient::new(item.clone(), index, None))
                         .adopt(item);
                 }
                 self.hosts[to].item = (index, item);
@@ -374,9 +381,9 @@ impl Sim {
         let source = &self.hosts[SOURCE];
         source.pause.is_none()
             && self
-                .tenancy
+                .client
                 .as_ref()
-                .is_none_or(|tenancy| tenancy.verdict(source.clock) == Verdict::Run)
+                .is_none_or(|client| client.verdict(source.clock) == Verdict::Run)
     }
 
     /// Returns whether the invariant holds after the step.
@@ -438,7 +445,7 @@ fn two_writers_never_run_in_a_thousand_random_histories() {
 fn the_simulation_finds_planted_bugs() {
     for bug in [
         Bug::WitnessForgetsVotes,
-        Bug::WardenForgetsArming,
+        Bug::WatchdogForgetsArming,
         Bug::WitnessSkipsItsWait,
     ] {
         let seed = (0..1000).find(|seed| run(*seed, bug).is_err());

@@ -25,20 +25,20 @@ impl Witness {
     }
 
     /// A renewal of an epoch that this witness has not heard of yet is granted, too. That can only delay a vote.
-    pub fn answer(&mut self, question: Message, now: Duration) -> Option<Message> {
-        if question.kind() != Kind::Renew || question.witness_id != self.id {
+    pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
+        if request.kind() != Kind::Renew || request.witness_id != self.id {
             return None;
         }
         let is_refused = self
             .votes
-            .get(&question.lease_id)
-            .is_some_and(|epoch| question.epoch <= *epoch);
+            .get(&request.lease_id)
+            .is_some_and(|epoch| request.epoch <= *epoch);
         if !is_refused {
-            self.granted_at.insert(question.lease_id.clone(), now);
+            self.granted_at.insert(request.lease_id.clone(), now);
         }
         Some(Message {
             kind: if is_refused { Kind::Refused } else { Kind::Granted } as i32,
-            ..question
+            ..request
         })
     }
 

@@ -1,4 +1,4 @@
-//! Tests how `store.rs` puts copies in place and keeps data aside, with real folders. Each step is broken off at every question to
+//! Tests how `store.rs` puts copies in place and retains data, with real folders. Each step is broken off at every question to
 //! Docker, and is then repeated or undone.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
 use crate::io::docker::Engine;
-use crate::moves::place::Place;
+use crate::moves::paths::VolumePaths;
 use crate::moves::store::Store;
 
 const NO_CONTAINERS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n[]";
@@ -66,7 +66,7 @@ impl Node {
     fn target() -> Node {
         let node = Node::new();
         for (number, volume) in node.item.volumes.iter().enumerate() {
-            fill(Place::new(volume.into(), "m", number).incoming(), "new");
+            fill(VolumePaths::new(volume.into(), "m", number).incoming(), "new");
         }
         node
     }
@@ -147,15 +147,15 @@ async fn a_failed_move_puts_the_old_data_back_and_deletes_no_copy_that_was_in_pl
 }
 
 #[tokio::test]
-async fn the_source_sets_its_data_aside_only_once() {
+async fn the_source_retains_its_data_only_once() {
     let node = Node::new();
     node.break_after(1);
-    assert!(node.store.set_aside(&node.item).await.is_err());
-    assert_eq!(node.store.set_aside(&node.item).await.unwrap().len(), 2);
+    assert!(node.store.retain_data(&node.item).await.is_err());
+    assert_eq!(node.store.retain_data(&node.item).await.unwrap().len(), 2);
     assert_eq!(node.folders(), "a.moved=old b.moved=old");
     // The data has come back. Managers that were restored from a backup ask for the same step again.
     fill(PathBuf::from(&node.item.volumes[0]), "new");
-    node.store.set_aside(&node.item).await.unwrap();
+    node.store.retain_data(&node.item).await.unwrap();
     assert_eq!(node.folders(), "a=new a.moved=old b.moved=old");
 }
 
@@ -174,9 +174,9 @@ async fn data_is_never_renamed_onto_other_data() {
 async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
     let mut node = Node::new();
     let live = PathBuf::from(&node.item.volumes[0]);
-    let place = Place::new(live.clone(), "m", 0);
-    fs::create_dir_all(place.incoming()).unwrap();
-    std::os::unix::fs::symlink("/", place.incoming().join("db")).unwrap();
+    let paths = VolumePaths::new(live.clone(), "m", 0);
+    fs::create_dir_all(paths.incoming()).unwrap();
+    std::os::unix::fs::symlink("/", paths.incoming().join("db")).unwrap();
     node.item.needed_paths = vec![format!("{}/db", live.display())];
     let refused = node.store.install(&node.item).await.unwrap_err();
     assert!(
@@ -185,5 +185,5 @@ async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
             .ends_with("/a/db, which leads through a symbolic link"),
         "{refused:?}"
     );
-    assert!(!place.complete().exists() && !live.join("db").exists());
+    assert!(!paths.complete().exists() && !live.join("db").exists());
 }

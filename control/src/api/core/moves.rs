@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skep_swarm::core::moves::{Group, Users};
 use skep_swarm::core::state::{ClusterState, is_wanted, node_name};
 use skep_swarm::core::volumes;
-use skep_swarm::model::stock::Stock;
+use skep_swarm::model::inventory::Inventory;
 use skep_swarm::model::{MovePhase, Node, NodeState, TaskState, VolumeMove, Word};
 
 use super::older::is_anonymous;
@@ -32,7 +32,7 @@ pub struct Proposed {
     pub free_after: u64,
     /// The services that have to stop.
     pub stopping: Vec<String>,
-    /// The volumes that already have data on the target. That data is kept aside.
+    /// The volumes that already have data on the target. That data is retained.
     pub replaced: Vec<String>,
 }
 
@@ -45,12 +45,15 @@ pub struct Staying {
 /// A node that may get volumes.
 pub struct Target<'a> {
     pub node: &'a Node,
-    pub stock: Stock,
+    pub inventory: Inventory,
 }
 
 impl Target<'_> {
     fn has_data_in(&self, volume: &str) -> bool {
-        self.stock.volumes.get(volume).is_some_and(|held| !held.is_empty)
+        self.inventory
+            .volumes
+            .get(volume)
+            .is_some_and(|held| !held.is_empty)
     }
 }
 
@@ -64,32 +67,41 @@ pub struct Wish<'a> {
     pub is_named: bool,
 }
 
-/// Why the volume cannot move to any node. `stock` is what the volume's node reported.
-pub fn obstacle(users: &Users, stock: &Stock, volume: &str) -> Option<String> {
+/// Why the volume cannot move to any node. `inventory` is what the volume's node reported.
+pub fn failed_precondition(users: &Users, inventory: &Inventory, volume: &str) -> Option<String> {
     let group = users.group(&[volume.to_string()]);
-    let of_node = |volume: &String| match stock.volumes.get(volume) {
-        Some(held) => held.obstacle.as_ref().map(|reason| format!("{volume} {reason}")),
+    let of_node = |volume: &String| match inventory.volumes.get(volume) {
+        Some(held) => held
+            .failed_precondition
+            .as_ref()
+            .map(|reason| format!("{volume} {reason}")),
         None => Some(format!("{volume} does not exist on the node")),
     };
     match is_anonymous(volume) {
         true => Some("an anonymous volume belongs to one container".to_string()),
         false => group
-            .obstacle()
+            .failed_precondition()
             .or_else(|| group.volumes.iter().find_map(of_node)),
     }
 }
 
-/// What `--from` moves: the volumes that tasks use, and all other named volumes with data, except for data that was kept aside.
-pub fn everything(users: &Users, stock: &Stock) -> Vec<String> {
-    let held = stock.volumes.iter();
-    let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_kept_aside);
+/// What `--from` moves: the volumes that tasks use, and all other named volumes with data, except for retained data.
+pub fn everything(users: &Users, inventory: &Inventory) -> Vec<String> {
+    let held = inventory.volumes.iter();
+    let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_retained);
     let mut all = users.volumes();
     all.extend(unused.map(|(name, _)| name.as_str()));
     all.into_iter().map(str::to_string).collect()
 }
 
-/// Finds a target for each group of volumes. The target with the most room wins.
-pub fn propose(users: &Users, from: &Node, stock: &Stock, wish: &Wish, mut targets: Vec<Target>) -> Proposal {
+/// Finds a target for each group of volumes. The target with the most space wins.
+pub fn propose(
+    users: &Users,
+    from: &Node,
+    inventory: &Inventory,
+    wish: &Wish,
+    mut targets: Vec<Target>,
+) -> Proposal {
     let mut proposal = Proposal {
         from: node_name(from).to_string(),
         from_id: from.id.clone(),
@@ -104,16 +116,16 @@ pub fn propose(users: &Users, from: &Node, stock: &Stock, wish: &Wish, mut targe
         let group = users.group(std::slice::from_ref(seed));
         seen.extend(group.volumes.iter().cloned());
         let is_doubtful = !wish.is_named && !users.volumes().contains(seed.as_str());
-        let namesake = targets
+        let name_collision = targets
             .iter()
             .find(|target| is_doubtful && target.has_data_in(seed));
-        let doubt = namesake.map(|other| {
+        let doubt = name_collision.map(|other| {
             let other = node_name(other.node);
             format!("no task uses it, and {other} has a volume of the same name. If this is the one that counts, move it by its name")
         });
-        let chosen = match obstacle(users, stock, seed).or(doubt) {
+        let chosen = match failed_precondition(users, inventory, seed).or(doubt) {
             Some(reason) => Err(reason),
-            None => choose(&group, stock, wish, &placed, &mut targets),
+            None => choose(&group, inventory, wish, &placed, &mut targets),
         };
         match chosen {
             Ok(proposed) => {
@@ -131,7 +143,7 @@ pub fn propose(users: &Users, from: &Node, stock: &Stock, wish: &Wish, mut targe
 
 fn choose(
     group: &Group,
-    stock: &Stock,
+    inventory: &Inventory,
     wish: &Wish,
     placed: &[(Group, String)],
     targets: &mut [Target],
@@ -158,22 +170,22 @@ fn choose(
                 node_name(target.node)
             )
         });
-        let misfit = group.misfit(target.node, &earlier).or(taken);
-        match misfit.map_or_else(|| room_after(group, stock, target), Err) {
+        let unschedulable_reason = group.unschedulable_reason(target.node, &earlier).or(taken);
+        match unschedulable_reason.map_or_else(|| space_after(group, inventory, target), Err) {
             Ok(after) => fitting.push((after, target)),
             Err(reason) => reasons.push(reason),
         }
     }
-    let least = |after: &BTreeMap<u64, u64>| after.values().min().copied().unwrap_or(0);
-    let Some((after, target)) = fitting.into_iter().max_by_key(|(after, _)| least(after)) else {
+    let min_free = |after: &BTreeMap<u64, u64>| after.values().min().copied().unwrap_or(0);
+    let Some((after, target)) = fitting.into_iter().max_by_key(|(after, _)| min_free(after)) else {
         return Err(if reasons.is_empty() {
             "there is no other node".to_string()
         } else {
             reasons.join("; ")
         });
     };
-    let free_after = least(&after);
-    target.stock.free.extend(after);
+    let free_after = min_free(&after);
+    target.inventory.free.extend(after);
     let has_data = |volume: &&String| target.has_data_in(volume);
     Ok(Proposed {
         volumes: group.volumes.iter().cloned().collect(),
@@ -182,7 +194,7 @@ fn choose(
         bytes: group
             .volumes
             .iter()
-            .map(|volume| stock.volumes.get(volume)?.bytes)
+            .map(|volume| inventory.volumes.get(volume)?.bytes)
             .sum(),
         free_after,
         stopping: group.running_services().into_iter().map(str::to_string).collect(),
@@ -191,24 +203,28 @@ fn choose(
 }
 
 /// The free bytes on each of the target's disks that gets a part of the group.
-fn room_after(group: &Group, stock: &Stock, target: &Target) -> Result<BTreeMap<u64, u64>, String> {
+fn space_after(group: &Group, inventory: &Inventory, target: &Target) -> Result<BTreeMap<u64, u64>, String> {
     let name = node_name(target.node);
     let mut after = BTreeMap::new();
     for volume in &group.volumes {
         if let Some(reason) = target
-            .stock
+            .inventory
             .volumes
             .get(volume)
-            .and_then(|held| held.obstacle.as_ref())
+            .and_then(|held| held.failed_precondition.as_ref())
         {
             return Err(format!("on {name}, {volume} {reason}"));
         }
-        let disk = target.stock.disks.get(volume);
+        let disk = target.inventory.disks.get(volume);
         let disk = *disk.ok_or_else(|| format!("{name} cannot tell how much room it has for {volume}"))?;
         let free = after
             .entry(disk)
-            .or_insert(target.stock.free.get(&disk).copied().unwrap_or(0));
-        let bytes = stock.volumes.get(volume).and_then(|held| held.bytes).unwrap_or(0);
+            .or_insert(target.inventory.free.get(&disk).copied().unwrap_or(0));
+        let bytes = inventory
+            .volumes
+            .get(volume)
+            .and_then(|held| held.bytes)
+            .unwrap_or(0);
         let (needs, has) = (bytes.div_ceil(1 << 20), *free >> 20);
         let lacks = || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
         *free = free.checked_sub(bytes).ok_or_else(lacks)?;
@@ -233,7 +249,7 @@ pub struct MoveRow {
     pub is_finished: bool,
     /// What the move waits for, apart from the copy itself.
     pub waits_for: Vec<String>,
-    /// `{node, name}` for each volume with data that was kept aside.
+    /// `{node, name}` for each volume with retained data.
     pub kept: Vec<Value>,
     pub pass: u32,
     pub total_bytes: u64,
@@ -270,7 +286,7 @@ fn row(state: &ClusterState, of: &VolumeMove) -> MoveRow {
         from: from.to_string(),
         to: to.to_string(),
         phase: of.phase().word().to_string(),
-        is_failover: of.copy.is_some(),
+        is_failover: of.recovery_point.is_some(),
         error: of.error.clone(),
         is_finished: of.phase().is_decided() && waits_for.is_empty(),
         waits_for,
@@ -341,17 +357,17 @@ fn starting(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use skep_swarm::model::stock::Held;
+    use skep_swarm::model::inventory::Held;
 
     use super::*;
 
     /// A node with one disk. Each volume has the given size.
-    fn stock(free: u64, volumes: &[(&str, u64)]) -> Stock {
+    fn inventory(free: u64, volumes: &[(&str, u64)]) -> Inventory {
         let held = |bytes| Held {
             bytes: Some(bytes),
             ..Held::default()
         };
-        Stock {
+        Inventory {
             volumes: volumes
                 .iter()
                 .map(|(name, bytes)| (name.to_string(), held(*bytes)))
@@ -375,11 +391,11 @@ mod tests {
         let targets = vec![
             Target {
                 node: &small,
-                stock: stock(7, &[]),
+                inventory: inventory(7, &[]),
             },
             Target {
                 node: &large,
-                stock: stock(10, &[("c", 1)]),
+                inventory: inventory(10, &[("c", 1)]),
             },
         ];
         let seeds: Vec<String> = seeds.iter().map(|seed| seed.to_string()).collect();
@@ -388,7 +404,7 @@ mod tests {
             to,
             is_named,
         };
-        let own = stock(0, &[("a", 6), ("b", 6), ("c", 1)]);
+        let own = inventory(0, &[("a", 6), ("b", 6), ("c", 1)]);
         let proposal = propose(&Users::on(&state, "n1"), &from, &own, &wish, targets);
         let moves = proposal.moves.into_iter().map(|one| one.to);
         moves
@@ -397,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_counted_across_moves_and_unused_volumes_stay_together() {
+    fn space_is_counted_across_moves_and_unused_volumes_stay_together() {
         let outcome = outcome(&["a", "b"], None, false);
         assert!(
             outcome[0] == "n3" && outcome[1].starts_with("n3 has no room: b needs"),
@@ -406,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_user_lets_a_volume_replace_its_namesake() {
+    fn only_the_user_lets_a_volume_replace_one_of_the_same_name() {
         assert!(outcome(&["c"], Some("n2"), false)[0].contains("n3 has a volume of the same name"));
         assert_eq!(outcome(&["c"], None, true), ["n2"]);
         assert_eq!(outcome(&["c"], Some("n3"), true), ["n3"]);

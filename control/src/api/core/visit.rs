@@ -121,7 +121,10 @@ pub fn is_of_node(method: &str, path: &[&str]) -> bool {
         (method, path),
         (
             "GET",
-            ["skep", "measure" | "flow"] | ["skep", "dns", "answering"] | ["skep", "stock", _] | ["volumes"]
+            ["skep", "measure" | "flow"]
+                | ["skep", "dns", "answering"]
+                | ["skep", "inventory", _]
+                | ["volumes"]
         ) | ("GET" | "DELETE", ["volumes", _])
     )
 }

@@ -7,23 +7,23 @@ use serde_json::{Value, json};
 use skep_swarm::core::folders::is_folder;
 use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::core::volume_backups::cover::Cover;
 use skep_swarm::core::volume_backups::due;
-use skep_swarm::core::volume_copies::cover::{self, Unit};
+use skep_swarm::core::volume_backups::policy::Policy;
+use skep_swarm::core::volume_replication::policy::{self, ConsistencyGroup};
 use skep_swarm::core::volumes;
-use skep_swarm::model::stock::Stock;
+use skep_swarm::model::inventory::Inventory;
 use skep_swarm::model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 
 use super::change::Event;
-use super::moves::obstacle;
+use super::moves::failed_precondition;
 
-/// The rows for one node. `listed` is the Engine's list of volumes. `stock` is absent if the node did not measure its volumes.
+/// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not measure its volumes.
 pub fn rows(
     state: &ClusterState,
     node: &Node,
     users: &Users,
     listed: &Value,
-    stock: Option<&Stock>,
+    inventory: Option<&Inventory>,
 ) -> Vec<Value> {
     let used = users.volumes().into_iter().filter(|volume| is_folder(volume));
     let mut all: Vec<Value> = used
@@ -31,39 +31,39 @@ pub fn rows(
         .collect();
     all.extend(listed["Volumes"].as_array().into_iter().flatten().cloned());
     all.sort_by(|one, other| one["Name"].as_str().cmp(&other["Name"].as_str()));
-    let cover = Cover::of(state, &node.id);
-    let units = cover::on(state, &node.id);
+    let policy = Policy::of(state, &node.id);
+    let groups = policy::on(state, &node.id);
     let row = |volume: &Value| {
         let name = volume["Name"].as_str().unwrap_or("");
-        let held = stock.and_then(|stock| stock.volumes.get(name));
+        let held = inventory.and_then(|inventory| inventory.volumes.get(name));
         let mut services = running_services(state, node, name);
         services.extend(users.services_of(name));
         let mut moves = state.volume_moves.values();
         let moving = moves.find(|of| {
             !of.phase().is_decided()
-                && of.has_part(&node.id)
+                && of.involves(&node.id)
                 && of.volumes.iter().any(|volume| volume == name)
         });
         let record = volumes::record(state, &node.id, name);
         let saved = record
             .and_then(|record| record.backup.as_ref())
             .filter(|_| !is_elsewhere(volume));
-        let unit = units
+        let group = groups
             .iter()
-            .find(|unit| unit.volumes.iter().any(|volume| volume == name));
+            .find(|group| group.volumes.iter().any(|volume| volume == name));
         json!({
-            "copy": copy(state, unit.filter(|_| !is_elsewhere(volume))),
+            "copy": copy(state, group.filter(|_| !is_elsewhere(volume))),
             "backup_at": saved.map(|backup| backup.at / SECOND),
             "backup_error": record.map(|record| &record.backup_error).filter(|error| !error.is_empty()),
-            "not_covered": not_covered(state, &cover, volume),
+            "not_covered": not_covered(state, &policy, volume),
             "node": node_name(node),
             "name": name,
             "driver": volume["Driver"],
             "created": volume["CreatedAt"],
             "services": services,
             "bytes": held.and_then(|held| held.bytes),
-            "is_kept_aside": held.is_some_and(|held| held.is_kept_aside),
-            "obstacle": stock.and_then(|stock| obstacle(users, stock, name)),
+            "is_kept_aside": held.is_some_and(|held| held.is_retained),
+            "obstacle": inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
             "moving_to": moving.map(|of| state.name_of_node(&of.to)),
         })
     };
@@ -71,22 +71,22 @@ pub fn rows(
 }
 
 /// The volume's copy on another node, or why it has none. Times are in seconds.
-fn copy(state: &ClusterState, unit: Option<&Unit>) -> Value {
-    let Some(unit) = unit else { return Value::Null };
-    let reason = unit
+fn copy(state: &ClusterState, group: Option<&ConsistencyGroup>) -> Value {
+    let Some(group) = group else { return Value::Null };
+    let reason = group
         .settings
         .as_ref()
         .err()
         .map(|left_out| left_out.reason.clone());
-    let Some(copy) = unit.best_copy(state) else {
-        return json!({"trouble": unit.why_no_copy()});
+    let Some(copy) = group.best_standby(state) else {
+        return json!({"trouble": group.why_no_standby()});
     };
     json!({
         "node": state.name_of_node(&copy.to),
-        "at": copy.is_whole().then_some(copy.holder.at / SECOND),
+        "at": copy.is_complete().then_some(copy.standby.at / SECOND),
         "every": copy.every / SECOND,
         "real_interval": copy.real_interval / SECOND,
-        "trouble": reason.or_else(|| cover::trouble(state, copy)),
+        "trouble": reason.or_else(|| policy::trouble(state, copy)),
     })
 }
 
@@ -98,18 +98,18 @@ fn is_elsewhere(volume: &Value) -> bool {
 }
 
 /// Why the volume gets no scheduled backups.
-fn not_covered<'a>(state: &ClusterState, cover: &'a Cover, volume: &Value) -> Option<&'a str> {
+fn not_covered<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> Option<&'a str> {
     let name = volume["Name"].as_str().unwrap_or("");
     if is_elsewhere(volume) {
         return Some("its data is not on the node");
     }
-    match (cover.unit_of(name), cover.left_out.get(name)) {
+    match (policy.group_of(name), policy.left_out.get(name)) {
         (_, Some(reason)) => Some(reason),
         (None, None) => Some("no task uses it"),
-        (Some(_), _) if state.backup_target.is_none() => {
+        (Some(_), _) if state.backup_repository.is_none() => {
             Some("the swarm has no target ('skep volume target')")
         }
-        (Some(unit), _) => due::schedules(state, unit)
+        (Some(group), _) => due::schedules(state, group)
             .is_empty()
             .then_some("the schedule is off"),
     }

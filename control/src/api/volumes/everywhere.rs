@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::core::volume_copies::failover;
-use skep_swarm::model::stock::{ALL_VOLUMES, Stock};
+use skep_swarm::core::volume_replication::failover;
+use skep_swarm::model::inventory::{ALL_VOLUMES, Inventory};
 use skep_swarm::model::{Change, ForgetVolume, Node, NodeState};
 use tokio::time::timeout;
 
@@ -25,35 +25,35 @@ use crate::api::io::engine::read_from_node;
 use crate::api::visits;
 use crate::daemon::{ApiError, Membership};
 
-const PATIENCE: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Nodes asked at a time.
 pub(super) const AT_ONCE: usize = 64;
 
 /// `uid`: the user who asks, if known.
 pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
     let (_, state) = api.fresh_state().await?;
-    let asked = Asked { api, state: &state };
+    let client = NodeClient { api, state: &state };
     match (method.as_str(), rest) {
-        ("GET", []) => asked.list().await,
-        ("GET", [name]) => asked.inspect(name).await,
-        ("DELETE", [name]) => asked.remove(name, query, uid).await,
+        ("GET", []) => client.list().await,
+        ("GET", [name]) => client.inspect(name).await,
+        ("DELETE", [name]) => client.remove(name, query, uid).await,
         _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
-pub(super) struct Asked<'a> {
+pub(super) struct NodeClient<'a> {
     pub api: &'a Api,
     pub state: &'a Arc<ClusterState>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> NodeClient<'a> {
     async fn list(&self) -> Answer {
-        let (answers, silent) = self.everywhere("/volumes").await;
-        let measured = answers.iter().map(|(node, answer)| async move {
+        let (responses, silent) = self.everywhere("/volumes").await;
+        let measured = responses.iter().map(|(node, response)| async move {
             let users = Users::on(self.state, &node.id);
             // If the node cannot measure its volumes, they are listed without sizes.
-            let stock = self.whole_stock(node, &users).await.ok();
-            volumes::rows(self.state, node, &users, answer, stock.as_ref())
+            let inventory = self.full_inventory(node, &users).await.ok();
+            volumes::rows(self.state, node, &users, response, inventory.as_ref())
         });
         let measured: Vec<_> = measured.collect();
         let rows = stream::iter(measured).buffered(AT_ONCE).concat().await;
@@ -61,37 +61,37 @@ impl<'a> Asked<'a> {
     }
 
     /// What the node says about all of its Docker volumes, and about the labelled folders that its tasks use.
-    pub async fn whole_stock(&self, node: &Node, users: &Users<'_>) -> Result<Stock, ApiError> {
+    pub async fn full_inventory(&self, node: &Node, users: &Users<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
         names.extend(users.folders().into_iter().map(str::to_string));
-        self.stock(node, &names).await
+        self.inventory(node, &names).await
     }
 
     /// What the node says about these volumes.
-    pub async fn stock(&self, node: &Node, names: &[String]) -> Result<Stock, ApiError> {
+    pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
         let (name, names) = (node_name(node), names.join(","));
         if node.state() == NodeState::Down {
             let text = format!("{name} is down: {}", failover::way_out(self.state, &node.id));
             return Err(fail(StatusCode::CONFLICT, text));
         }
         let page = match self.api.manager_id() == node.id {
-            true => self.api.daemon.page(&format!("stock/{names}")).await,
+            true => self.api.daemon.page(&format!("inventory/{names}")).await,
             false => {
                 let (_, body) = self
-                    .ask(node, Method::GET, &format!("/skep/stock/{}", encode(&names)))
+                    .request(node, Method::GET, &format!("/skep/inventory/{}", encode(&names)))
                     .await?;
                 serde_json::from_slice(&body).ok()
             }
         };
         let page: Value = page.unwrap_or_default();
         let reason = page["message"].as_str().unwrap_or("its answer cannot be read");
-        let stock = Stock::deserialize(&page["stock"]);
-        stock.map_err(|_| fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
+        let inventory = Inventory::deserialize(&page["inventory"]);
+        inventory.map_err(|_| fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
     }
 
     /// As Docker describes it, on each node that has one of this name.
     async fn inspect(&self, name: &str) -> Answer {
-        let found = self.places(name).await?;
+        let found = self.locations(name).await?;
         let shown = found.into_iter().map(|(node, mut volume)| {
             volume["Node"] = json!(node_name(node));
             volume
@@ -118,7 +118,7 @@ impl<'a> Asked<'a> {
             ));
         }
         let node = match query.get("node") {
-            "" => match self.places(name).await?.as_slice() {
+            "" => match self.locations(name).await?.as_slice() {
                 [(node, _)] => *node,
                 several => {
                     let names = several.iter().map(|(node, _)| node_name(node));
@@ -132,11 +132,11 @@ impl<'a> Asked<'a> {
             reference => find::node(self.state, reference)?,
         };
         let mut moves = self.state.volume_moves.values();
-        if moves.any(|of| of.has_part(&node.id) && of.volumes.iter().any(|volume| volume == name)) {
+        if moves.any(|of| of.involves(&node.id) && of.volumes.iter().any(|volume| volume == name)) {
             let text = format!("{name} is being moved: see 'skep volume moves'");
             return Err(fail(StatusCode::CONFLICT, text));
         }
-        let (status, body) = self.ask(node, Method::DELETE, &path(name)?).await?;
+        let (status, body) = self.request(node, Method::DELETE, &path(name)?).await?;
         if status.is_success() {
             self.api.events.tell(volumes::removal(node, name, uid, now()));
             if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
@@ -144,8 +144,8 @@ impl<'a> Asked<'a> {
             }
             return ok(&json!({"node": node_name(node)}));
         }
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let reason = answer["message"]
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let reason = response["message"]
             .as_str()
             .unwrap_or("Docker refused it")
             .to_string();
@@ -163,35 +163,35 @@ impl<'a> Asked<'a> {
     }
 
     /// The nodes that have a volume of this name.
-    pub async fn places(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
-        let (answers, silent) = self.everywhere(&path(name)?).await;
-        if answers.is_empty() {
+    pub async fn locations(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
+        let (responses, silent) = self.everywhere(&path(name)?).await;
+        if responses.is_empty() {
             let mut text = format!("no node has a volume {name}");
             if !silent.is_empty() {
                 text += &format!("; no answer from {}", silent.join(", "));
             }
             return Err(fail(StatusCode::NOT_FOUND, text));
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// What the Engines answer, and the names of the nodes that do not. Engines that have no such thing are left out.
     async fn everywhere(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
-        let questions = members.map(|node| async move {
-            let answer = match node.state() {
-                NodeState::Ready => self.ask(node, Method::GET, path).await.ok(),
+        let requests = members.map(|node| async move {
+            let response = match node.state() {
+                NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
                 _ => None,
             };
-            (node, answer)
+            (node, response)
         });
-        let questions: Vec<_> = questions.collect();
-        let mut answers: Vec<_> = stream::iter(questions).buffer_unordered(AT_ONCE).collect().await;
-        answers.sort_by_key(|(node, _)| node_name(node));
+        let requests: Vec<_> = requests.collect();
+        let mut responses: Vec<_> = stream::iter(requests).buffer_unordered(AT_ONCE).collect().await;
+        responses.sort_by_key(|(node, _)| node_name(node));
         let (mut found, mut silent) = (Vec::new(), Vec::new());
-        for (node, answer) in answers {
-            match answer {
+        for (node, response) in responses {
+            match response {
                 Some((StatusCode::OK, body)) => {
                     found.push((node, serde_json::from_slice(&body).unwrap_or_default()));
                 }
@@ -203,21 +203,26 @@ impl<'a> Asked<'a> {
     }
 
     /// Asks the Engine of a node.
-    async fn ask(&self, node: &Node, method: Method, path: &str) -> Result<(StatusCode, Bytes), ApiError> {
+    async fn request(
+        &self,
+        node: &Node,
+        method: Method,
+        path: &str,
+    ) -> Result<(StatusCode, Bytes), ApiError> {
         if let Membership::Manager(member, _) = self.api.daemon.membership()
             && member.node_id == node.id
         {
             return Ok(self.api.engine.ask(method, path, None).await?);
         }
-        let asked = async {
+        let exchange = async {
             let mut connection =
                 visits::connect(manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
             let response = visits::ask(&mut connection, &node.id, method, path).await?;
             let status = response.status();
             Ok((status, read_from_node(response.into_body(), path).await?))
         };
-        let answer = timeout(PATIENCE, asked).await;
-        answer.unwrap_or_else(|_| {
+        let response = timeout(REQUEST_TIMEOUT, exchange).await;
+        response.unwrap_or_else(|_| {
             let text = format!("node {} did not answer", node_name(node));
             Err(fail(StatusCode::GATEWAY_TIMEOUT, text))
         })

@@ -1,4 +1,4 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free room, and stores the moves
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves
 //! that the user has confirmed. From then on the leader's planner drives them. `api/core/moves.rs` builds the answers.
 
 use futures_util::{StreamExt, stream};
@@ -11,7 +11,7 @@ use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
 
-use super::everywhere::{AT_ONCE, Asked};
+use super::everywhere::{AT_ONCE, NodeClient};
 use crate::api::Api;
 use crate::api::answer::{Answer, bad_request, fail, ok, read_own_json};
 use crate::api::core::find;
@@ -31,8 +31,8 @@ pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
     match (method, rest) {
         ("GET", []) => ok(&moves::rows(&state)),
         ("POST", ["proposal"]) => {
-            let asked = Asked { api, state: &state };
-            ok(&propose(&asked, read_own_json(body).await?).await?)
+            let client = NodeClient { api, state: &state };
+            ok(&propose(&client, read_own_json(body).await?).await?)
         }
         ("POST", []) => {
             let start = confirmed(&state, read_own_json(body).await?)?;
@@ -53,8 +53,8 @@ fn conflict(text: String) -> ApiError {
     fail(StatusCode::CONFLICT, text)
 }
 
-async fn propose(asked: &Asked<'_>, request: MoveRequest) -> Result<Proposal, ApiError> {
-    let state = asked.state;
+async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Proposal, ApiError> {
+    let state = client.state;
     let volume = request
         .volume
         .as_deref()
@@ -66,60 +66,60 @@ async fn propose(asked: &Asked<'_>, request: MoveRequest) -> Result<Proposal, Ap
         .transpose()?;
     let from: &Node = match (&request.from, volume) {
         (Some(from), _) => find::node(state, from)?,
-        (None, Some(volume)) => source_of(asked, volume).await?,
+        (None, Some(volume)) => source_of(client, volume).await?,
         (None, None) => return Err(bad_request("name a volume, or a node with --from")),
     };
     if to.is_some_and(|to| to.id == from.id) {
         return Err(conflict(format!("the data is on {} already", node_name(from))));
     }
     let users = Users::on(state, &from.id);
-    let (stock, seeds) = match volume {
+    let (inventory, seeds) = match volume {
         Some(volume) => {
             let seeds = vec![volume.to_string()];
             let linked = Vec::from_iter(users.group(&seeds).volumes);
-            (asked.stock(from, &linked).await?, seeds)
+            (client.inventory(from, &linked).await?, seeds)
         }
         None => {
-            let stock = asked.whole_stock(from, &users).await?;
-            let seeds = moves::everything(&users, &stock);
-            (stock, seeds)
+            let inventory = client.full_inventory(from, &users).await?;
+            let seeds = moves::everything(&users, &inventory);
+            (inventory, seeds)
         }
     };
     let names = Vec::from_iter(users.group(&seeds).volumes);
     let mut targets = match to {
         _ if names.is_empty() => Vec::new(),
         Some(_) if volume.is_some() => Vec::new(),
-        _ => candidates(asked, from, &names).await,
+        _ => candidates(client, from, &names).await,
     };
     if let Some(node) =
         to.filter(|to| !names.is_empty() && !targets.iter().any(|target| target.node.id == to.id))
     {
-        let stock = asked.stock(node, &names).await?;
-        targets.push(Target { node, stock });
+        let inventory = client.inventory(node, &names).await?;
+        targets.push(Target { node, inventory });
     }
     let wish = Wish {
         seeds: &seeds,
         to: to.map(|to| to.id.as_str()),
         is_named: volume.is_some(),
     };
-    Ok(moves::propose(&users, from, &stock, &wish, targets))
+    Ok(moves::propose(&users, from, &inventory, &wish, targets))
 }
 
 /// The other nodes that answer.
-async fn candidates<'a>(asked: &Asked<'a>, from: &Node, names: &[String]) -> Vec<Target<'a>> {
-    let others = asked.state.ready_nodes().filter(|node| node.id != from.id);
-    let questions = others.map(|node| async move {
-        let stock = asked.stock(node, names).await.ok()?;
-        Some(Target { node, stock })
+async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) -> Vec<Target<'a>> {
+    let others = client.state.ready_nodes().filter(|node| node.id != from.id);
+    let requests = others.map(|node| async move {
+        let inventory = client.inventory(node, names).await.ok()?;
+        Some(Target { node, inventory })
     });
-    let questions: Vec<_> = questions.collect();
-    let answers: Vec<_> = stream::iter(questions).buffered(AT_ONCE).collect().await;
-    answers.into_iter().flatten().collect()
+    let requests: Vec<_> = requests.collect();
+    let responses: Vec<_> = stream::iter(requests).buffered(AT_ONCE).collect().await;
+    responses.into_iter().flatten().collect()
 }
 
 /// The node where tasks use the volume; else the node to which it last moved; else the only node that has it.
-async fn source_of<'a>(asked: &Asked<'a>, volume: &str) -> Result<&'a Node, ApiError> {
-    let state: &'a ClusterState = asked.state;
+async fn source_of<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
+    let state: &'a ClusterState = client.state;
     let nodes = state.nodes.values().map(|node| &**node);
     let is_used = |node: &&Node| Users::on(state, &node.id).volumes().contains(volume);
     let mut nodes: Vec<&Node> = nodes.filter(is_used).collect();
@@ -130,8 +130,8 @@ async fn source_of<'a>(asked: &Asked<'a>, volume: &str) -> Result<&'a Node, ApiE
                 let text = format!("no task uses {volume} and names it in the label skep.volume.folders");
                 return Err(fail(StatusCode::NOT_FOUND, text));
             }
-            None => asked
-                .places(volume)
+            None => client
+                .locations(volume)
                 .await?
                 .into_iter()
                 .map(|(node, _)| node)
@@ -168,7 +168,10 @@ fn confirmed(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, Api
                 "the services have changed: run the command again".to_string(),
             ));
         }
-        if let Some(reason) = group.obstacle().or_else(|| group.misfit(to, &[])) {
+        if let Some(reason) = group
+            .failed_precondition()
+            .or_else(|| group.unschedulable_reason(to, &[]))
+        {
             return Err(conflict(reason));
         }
         moves.push(VolumeMove {

@@ -164,9 +164,9 @@ impl NodeClient {
     }
 
     /// Reports this node's part in a copy of volumes; `node_id` is replaced by the certificate's. The report may be repeated.
-    pub async fn report_copy(&self, report: ReportCopy) -> Result<(), ClientError> {
+    pub async fn report_replication(&self, report: ReportReplication) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_copy(request).await?;
+            let reply = ControlClient::new(channel).report_replication(request).await?;
             Ok(reply.into_inner().applied)
         });
         accepted(applied.await?).map(|_| ())

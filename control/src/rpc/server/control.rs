@@ -167,19 +167,24 @@ impl Control for Desk {
         self.propose_for(Change::ReportVolumes(report)).await
     }
 
-    async fn report_copy(&self, request: Request<ReportCopy>) -> Result<Response<ProposeReply>, Status> {
+    async fn report_replication(
+        &self,
+        request: Request<ReportReplication>,
+    ) -> Result<Response<ProposeReply>, Status> {
         let node_id = caller(&request)?.node_id;
-        let report = ReportCopy {
+        let report = ReportReplication {
             node_id,
             ..request.into_inner()
         };
         // Only the two nodes of a copy may add to the log.
         let state = self.group.state().borrow().clone();
-        let copy = state.volume_copies.get(&report.id);
-        if !copy.is_some_and(|copy| copy.from == report.node_id || copy.to == report.node_id) {
+        let replication = state.volume_replications.get(&report.id);
+        if !replication
+            .is_some_and(|replication| replication.from == report.node_id || replication.to == report.node_id)
+        {
             return Err(Status::not_found("this node has no part in such a copy"));
         }
-        self.propose_for(Change::ReportCopy(report)).await
+        self.propose_for(Change::ReportReplication(report)).await
     }
 
     async fn report_lease(&self, request: Request<ReportLease>) -> Result<Response<ProposeReply>, Status> {

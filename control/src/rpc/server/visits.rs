@@ -65,7 +65,7 @@ impl Visits for Desk {
             .get(&move_id)
             .filter(|of| of.phase().is_under_way());
         let copy = state
-            .volume_copies
+            .volume_replications
             .get(&move_id)
             .map(|copy| (&copy.from, &copy.to));
         let ends = of

@@ -47,7 +47,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Control/ReportMove", "---++++--++-"),
     ("Control/ReportVolumeJob", "---++++--++-"),
     ("Control/ReportVolumes", "---++++--++-"),
-    ("Control/ReportCopy", "---++++--++-"),
+    ("Control/ReportReplication", "---++++--++-"),
     ("Control/ReportLease", "---++++--++-"),
     ("Ca/GetRoot", "+--++++-+++-"),
     ("Ca/Issue", "+--++++-+++-"),

@@ -7,7 +7,7 @@ use super::entry::{Answer, At};
 use super::volume_records::generation::{ensure, issue, relocate, update};
 use crate::core::refusal::{blocked, invalid, not_found};
 use crate::core::state::*;
-use crate::core::volume_copies::failover::has_source;
+use crate::core::volume_replication::failover::has_source;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -16,27 +16,31 @@ const HISTORY: usize = 32;
 
 pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
     let mut moves = state.volume_moves.clone();
-    for asked in &c.moves {
+    for requested in &c.moves {
         // A copy outlives its source.
-        let source = Some(&asked.from).filter(|_| asked.copy.is_none());
+        let source = Some(&requested.from).filter(|_| requested.recovery_point.is_none());
         if let Some(id) = source
             .into_iter()
-            .chain([&asked.to])
+            .chain([&requested.to])
             .find(|id| !state.nodes.contains_key(*id))
         {
             return Err(not_found("node", id));
         }
-        if asked.from == asked.to || asked.volumes.is_empty() || moves.contains_key(&asked.id) {
+        if requested.from == requested.to || requested.volumes.is_empty() || moves.contains_key(&requested.id)
+        {
             return Err(invalid("a move needs a new id, a volume and two different nodes"));
         }
-        let mut nodes = [&asked.from, &asked.to].into_iter();
-        if let Some(reason) = nodes.find_map(|id| volumes::open_job(state, id, &asked.volumes)) {
+        let mut nodes = [&requested.from, &requested.to].into_iter();
+        if let Some(reason) = nodes.find_map(|id| volumes::open_job(state, id, &requested.volumes)) {
             return Err(blocked(reason));
         }
         for other in moves.values() {
-            let mut nodes = [&asked.from, &asked.to].into_iter();
-            let shared = asked.volumes.iter().find(|volume| other.volumes.contains(volume));
-            if let (Some(volume), Some(id)) = (shared, nodes.find(|id| other.has_part(id))) {
+            let mut nodes = [&requested.from, &requested.to].into_iter();
+            let shared = requested
+                .volumes
+                .iter()
+                .find(|volume| other.volumes.contains(volume));
+            if let (Some(volume), Some(id)) = (shared, nodes.find(|id| other.involves(id))) {
                 let name = state.name_of_node(id);
                 return Err(blocked(format!(
                     "{name} has not finished an earlier move of {volume}: see 'skep volume moves'"
@@ -44,22 +48,22 @@ pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
             }
         }
         let mut stored = VolumeMove {
-            copy: asked.copy.clone(),
-            id: asked.id.clone(),
+            recovery_point: requested.recovery_point.clone(),
+            id: requested.id.clone(),
             meta: at.created(),
-            volumes: asked.volumes.clone(),
-            from: asked.from.clone(),
-            to: asked.to.clone(),
-            services: asked.services.clone(),
+            volumes: requested.volumes.clone(),
+            from: requested.from.clone(),
+            to: requested.to.clone(),
+            services: requested.services.clone(),
             ..VolumeMove::default()
         };
-        if let Some(instant) = &asked.copy {
-            check_failover(state, asked, instant)?;
+        if let Some(recovery_point) = &requested.recovery_point {
+            check_failover(state, requested, recovery_point)?;
             (stored.phase, stored.stopped_at) = (MovePhase::Sending as i32, at.now);
         }
-        moves.insert(asked.id.clone(), Arc::new(stored));
+        moves.insert(requested.id.clone(), Arc::new(stored));
     }
-    let is_open = |of: &VolumeMove, id: &String| state.nodes.contains_key(id) && of.has_part(id);
+    let is_open = |of: &VolumeMove, id: &String| state.nodes.contains_key(id) && of.involves(id);
     let all = state.volume_moves.values();
     let mut finished: Vec<_> = all
         .filter(|of| of.phase().is_decided() && !is_open(of, &of.from) && !is_open(of, &of.to))
@@ -69,26 +73,34 @@ pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
         moves.remove(&old.id);
     }
     state.volume_moves = moves;
-    for asked in &c.moves {
-        ensure(state, at, &asked.from, &asked.volumes);
+    for requested in &c.moves {
+        ensure(state, at, &requested.from, &requested.volumes);
     }
     Ok(Applied::default())
 }
 
-fn check_failover(state: &ClusterState, asked: &VolumeMove, instant: &CopyInstant) -> Result<(), Refused> {
-    if has_source(state, &asked.from, &asked.volumes) {
+fn check_failover(
+    state: &ClusterState,
+    requested: &VolumeMove,
+    recovery_point: &RecoveryPoint,
+) -> Result<(), Refused> {
+    if has_source(state, &requested.from, &requested.volumes) {
         return Err(blocked(format!(
             "{} is not down any more",
-            state.name_of_node(&asked.from)
+            state.name_of_node(&requested.from)
         )));
     }
-    let is_same =
-        |copy: &VolumeCopy| (&copy.from, &copy.to, &copy.volumes) == (&asked.from, &asked.to, &asked.volumes);
-    let copy = state
-        .volume_copies
-        .get(&instant.copy_id)
-        .filter(|copy| copy.is_whole() && is_same(copy));
-    copy.map(drop).ok_or_else(|| not_found("copy", &instant.copy_id))
+    let is_same = |replication: &VolumeReplication| {
+        (&replication.from, &replication.to, &replication.volumes)
+            == (&requested.from, &requested.to, &requested.volumes)
+    };
+    let replication = state
+        .volume_replications
+        .get(&recovery_point.replication_id)
+        .filter(|replication| replication.is_complete() && is_same(replication));
+    replication
+        .map(drop)
+        .ok_or_else(|| not_found("copy", &recovery_point.replication_id))
 }
 
 pub fn cancel(state: &mut ClusterState, at: At, c: &CancelMove) -> Answer {
@@ -134,11 +146,11 @@ fn fail(state: &mut ClusterState, at: At, id: &str, error: &str) {
 /// Stores a node's report. Reports may be repeated or late, so `is_complete` and `is_done` are never taken back.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportMove) -> Answer {
     let of = state.volume_moves.get_mut(&c.id);
-    let Some(of) = of.filter(|of| of.has_part(&c.node_id) && of.phase() != MovePhase::Waiting) else {
+    let Some(of) = of.filter(|of| of.involves(&c.node_id) && of.phase() != MovePhase::Waiting) else {
         return Ok(Applied::default());
     };
     let of = Arc::make_mut(of);
-    let (phase, told) = (of.phase(), c.status.clone());
+    let (phase, reported) = (of.phase(), c.status.clone());
     let known = if of.from == c.node_id {
         &mut of.source
     } else {
@@ -146,16 +158,16 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportMove) -> Answer {
     };
     *known = match phase.is_decided() {
         true => MoveStatus {
-            is_done: told.is_done,
-            error: told.error,
-            kept: told.kept,
-            sent_bytes: known.sent_bytes.max(told.sent_bytes),
+            is_done: reported.is_done,
+            error: reported.error,
+            kept: reported.kept,
+            sent_bytes: known.sent_bytes.max(reported.sent_bytes),
             ..known.clone()
         },
         false => MoveStatus {
-            is_complete: known.is_complete || told.is_complete && phase == MovePhase::Sending,
+            is_complete: known.is_complete || reported.is_complete && phase == MovePhase::Sending,
             is_done: false,
-            ..told
+            ..reported
         },
     };
     at.touch(&mut of.meta);
@@ -188,8 +200,8 @@ pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
 /// From now on, the volumes are on the target.
 fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
     state
-        .volume_copies
-        .retain(|_, copy| !copy.covers(&of.from, &of.volumes));
+        .volume_replications
+        .retain(|_, replication| !replication.covers(&of.from, &of.volumes));
     for lease in state
         .volume_leases
         .values_mut()

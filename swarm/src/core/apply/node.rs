@@ -12,7 +12,7 @@ use super::{join_token, probe_key, retire, volume_records};
 use crate::core::newest::newest;
 use crate::core::refusal::{blocked, duplicate, invalid, not_found};
 use crate::core::state::{By, ClusterState, REST, Rested};
-use crate::core::volume_copies::failover;
+use crate::core::volume_replication::failover;
 use crate::core::{awaited, level};
 use crate::model::*;
 use crate::planted::{Bug, is_planted};
@@ -251,7 +251,7 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     if !c.force && node.state() == NodeState::Ready {
         return Err(blocked(format!("node {} is not down and can't be removed", c.id)));
     }
-    if let Some(reason) = failover::obstacle_to_removal(state, &c.id) {
+    if let Some(reason) = failover::failed_removal_precondition(state, &c.id) {
         return Err(blocked(reason));
     }
     let node = node.clone();

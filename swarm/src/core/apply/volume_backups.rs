@@ -1,4 +1,4 @@
-//! Stores the target of backups, the jobs on volumes, and each volume's last backup. `core/volume_backups.rs` has the rules.
+//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `core/volume_backups.rs` has the rules.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::model::*;
 
 /// The number of finished jobs that the state keeps for `skep volume jobs`.
 const HISTORY: usize = 100;
-const NO_TARGET: &str = "the swarm has no target for backups: set one with 'skep volume target'";
+const NO_REPOSITORY: &str = "the swarm has no target for backups: set one with 'skep volume target'";
 
-pub fn set_target(state: &mut ClusterState, at: At, c: &SetBackupTarget) -> Answer {
-    let is_same = |old: &Arc<BackupTarget>| {
-        c.target.as_ref().is_some_and(|new| {
-            let (old, new) = (&old.repository, &new.repository);
+pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository) -> Answer {
+    let is_same = |old: &Arc<BackupRepository>| {
+        c.repository.as_ref().is_some_and(|new| {
+            let (old, new) = (&old.item, &new.item);
             (&old.location, &old.master_key) == (&new.location, &new.master_key)
         })
     };
-    let old = state.backup_target.clone().filter(is_same);
+    let old = state.backup_repository.clone().filter(is_same);
     if old.is_none() {
         fail_all(state, at, VolumeJobPhase::Working, "the target has changed");
     }
@@ -34,8 +34,8 @@ pub fn set_target(state: &mut ClusterState, at: At, c: &SetBackupTarget) -> Answ
             }
         });
     }
-    state.backup_target = c.target.clone().map(|new| {
-        Arc::new(BackupTarget {
+    state.backup_repository = c.repository.clone().map(|new| {
+        Arc::new(BackupRepository {
             since: old.as_ref().map_or(at.now, |old| old.since),
             pruned_at: old.as_ref().map_or(0, |old| old.pruned_at),
             prune_error: String::new(),
@@ -56,41 +56,48 @@ fn forget_backups(record: &mut VolumeRecord) {
 }
 
 pub fn set_password(state: &mut ClusterState, c: &SetBackupPassword) -> Answer {
-    let target = state.backup_target.as_mut().ok_or_else(|| blocked(NO_TARGET))?;
-    Arc::make_mut(target)
+    let repository = state
+        .backup_repository
+        .as_mut()
+        .ok_or_else(|| blocked(NO_REPOSITORY))?;
+    Arc::make_mut(repository)
         .unconfirmed_password
         .clone_from(&c.unconfirmed);
     Ok(Applied::default())
 }
 
-pub fn start(state: &mut ClusterState, at: At, asked: &VolumeJob) -> Answer {
-    match &asked.copy {
-        None if state.backup_target.is_none() => return Err(blocked(NO_TARGET)),
+pub fn start(state: &mut ClusterState, at: At, requested: &VolumeJob) -> Answer {
+    match &requested.recovery_point {
+        None if state.backup_repository.is_none() => return Err(blocked(NO_REPOSITORY)),
         None => {}
-        Some(instant) => {
-            let copy = state
-                .volume_copies
-                .get(&instant.copy_id)
-                .filter(|copy| copy.from == asked.node_id);
-            let has_all =
-                |copy: &Arc<VolumeCopy>| asked.volumes.iter().all(|volume| copy.volumes.contains(volume));
-            if asked.kind() != VolumeJobKind::Restore || !copy.is_some_and(has_all) {
-                return Err(not_found("copy", &instant.copy_id));
+        Some(recovery_point) => {
+            let replication = state
+                .volume_replications
+                .get(&recovery_point.replication_id)
+                .filter(|replication| replication.from == requested.node_id);
+            let has_all = |replication: &Arc<VolumeReplication>| {
+                requested
+                    .volumes
+                    .iter()
+                    .all(|volume| replication.volumes.contains(volume))
+            };
+            if requested.kind() != VolumeJobKind::Restore || !replication.is_some_and(has_all) {
+                return Err(not_found("copy", &recovery_point.replication_id));
             }
         }
     }
-    if !state.nodes.contains_key(&asked.node_id) {
-        return Err(not_found("node", &asked.node_id));
+    if !state.nodes.contains_key(&requested.node_id) {
+        return Err(not_found("node", &requested.node_id));
     }
-    let is_prune = asked.kind() == VolumeJobKind::Prune;
-    if state.volume_jobs.contains_key(&asked.id) || asked.volumes.is_empty() != is_prune {
+    let is_prune = requested.kind() == VolumeJobKind::Prune;
+    if state.volume_jobs.contains_key(&requested.id) || requested.volumes.is_empty() != is_prune {
         return Err(invalid("a job needs a new id, and volumes unless it prunes"));
     }
-    if let Some(reason) = busy(state, &asked.node_id, &asked.volumes) {
+    if let Some(reason) = busy(state, &requested.node_id, &requested.volumes) {
         return Err(blocked(reason));
     }
-    let is_backup = asked.kind() == VolumeJobKind::Backup;
-    if let Some(reason) = not_in_place(state, &asked.node_id, &asked.volumes).filter(|_| is_backup) {
+    let is_backup = requested.kind() == VolumeJobKind::Backup;
+    if let Some(reason) = not_in_place(state, &requested.node_id, &requested.volumes).filter(|_| is_backup) {
         return Err(blocked(reason));
     }
     let last = state.volume_jobs.values().map(|job| job.number).max();
@@ -104,17 +111,17 @@ pub fn start(state: &mut ClusterState, at: At, asked: &VolumeJob) -> Answer {
     for old in finished.into_iter().skip(HISTORY) {
         state.volume_jobs.remove(&old.id);
     }
-    if asked.kind() != VolumeJobKind::Test {
-        ensure(state, at, &asked.node_id, &asked.volumes);
+    if requested.kind() != VolumeJobKind::Test {
+        ensure(state, at, &requested.node_id, &requested.volumes);
     }
     let job = VolumeJob {
         number: last.unwrap_or(0) + 1,
         created_at: at.now,
         phase: VolumeJobPhase::Working as i32,
         status: VolumeJobStatus::default(),
-        ..asked.clone()
+        ..requested.clone()
     };
-    state.volume_jobs.insert(asked.id.clone(), Arc::new(job));
+    state.volume_jobs.insert(requested.id.clone(), Arc::new(job));
     Ok(Applied::default())
 }
 
@@ -178,9 +185,9 @@ fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, st
         return;
     }
     let job = job.clone();
-    if let (VolumeJobKind::Prune, Some(target)) = (job.kind(), &mut state.backup_target) {
-        let target = Arc::make_mut(target);
-        (target.pruned_at, target.prune_error) = (at.now, job.status.error.clone());
+    if let (VolumeJobKind::Prune, Some(repository)) = (job.kind(), &mut state.backup_repository) {
+        let repository = Arc::make_mut(repository);
+        (repository.pruned_at, repository.prune_error) = (at.now, job.status.error.clone());
     }
     for name in &job.volumes {
         let Some(id) = volumes::record(state, &job.node_id, name).map(|record| record.id.clone()) else {
@@ -218,7 +225,7 @@ fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
 }
 
 fn note_restore(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
-    if job.copy.is_some() {
+    if job.recovery_point.is_some() {
         return issue(record, at, VolumeSource::Existing);
     }
     let backup = BackupRef {

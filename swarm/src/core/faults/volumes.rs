@@ -25,7 +25,7 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     });
     let mut found = BTreeMap::new();
     for group in pending.chain(doubtful.map(|record| Group::of_volume(state, record))) {
-        if let Some((record, reason)) = placement::obstacle(&group) {
+        if let Some((record, reason)) = placement::failed_precondition(&group) {
             found.insert(object(record), waits(&group, record, reason, now));
         }
     }

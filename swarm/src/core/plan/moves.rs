@@ -7,7 +7,7 @@
 //! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
 //! | stopping | the tasks are replaced; the new tasks get no node (`bars` in `core/volumes.rs`) | no task is live on the source |
 //! | sending | the source sends the rest | the target has it all on disk and in place |
-//! | moved | the new tasks go to the target; the source sets its data aside | |
+//! | moved | the new tasks go to the target; the source retains its data | |
 //! | failed | the new tasks go to the source; the target removes its copy | |
 //!
 //! A fail-over begins in the phase `sending`, in which the target unpacks its copy.
@@ -19,10 +19,10 @@ use super::round::Round;
 use super::slot;
 use crate::core::moves::Users;
 use crate::core::state::*;
-use crate::core::volume_copies::failover::has_source;
 use crate::core::volume_records::decision::{Decision, decide};
 use crate::core::volume_records::group::Group;
 use crate::core::volume_records::lookup;
+use crate::core::volume_replication::failover::has_source;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -105,12 +105,12 @@ fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
             return Some(format!("{name}: {}", status.error));
         }
         // Once the target has everything, the move no longer needs the source.
-        let is_needed = *id == of.to || !of.target.is_complete && of.copy.is_none();
+        let is_needed = *id == of.to || !of.target.is_complete && of.recovery_point.is_none();
         if is_needed && !state.may_run(id) {
             return Some(format!("{name} is down"));
         }
     }
-    if of.copy.is_some() && state.is_ready(&of.from) && has_source(state, &of.from, &of.volumes) {
+    if of.recovery_point.is_some() && state.is_ready(&of.from) && has_source(state, &of.from, &of.volumes) {
         return Some(format!(
             "{} is back, and has newer data than the copy",
             state.name_of_node(&of.from)
@@ -124,7 +124,9 @@ fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
         return Some(format!("a service has changed, and now also needs {added}"));
     }
     let to = state.nodes.get(&of.to)?;
-    group.obstacle().or_else(|| group.misfit(to, &[]))
+    group
+        .failed_precondition()
+        .or_else(|| group.unschedulable_reason(to, &[]))
 }
 
 /// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before the phase may finish.

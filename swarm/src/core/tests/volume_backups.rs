@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::world::{World, node, service_spec};
 use crate::core::faults::{Facts, find};
 use crate::core::snapshot;
-use crate::core::volume_backups::cover::Cover;
+use crate::core::volume_backups::policy::Policy;
 use crate::core::volume_backups::{due, labels};
 use crate::model::VolumeJobKind::{Backup, Prune, Restore};
 use crate::model::VolumeJobPhase::{Done, Failed, Swapping, Working};
@@ -17,23 +17,23 @@ pub fn accept(world: &mut World, change: Change) {
     assert_eq!(world.apply(change).refused, None);
 }
 
-/// The node `n1`, and a target.
+/// The node `n1`, and a repository.
 pub fn world() -> World {
     let mut world = World::new();
     add_node(&mut world, "n1");
-    let target = BackupTarget {
-        repository: RepositoryItem {
+    let repository = BackupRepository {
+        item: RepositoryItem {
             location: "/backups".to_string(),
             master_key: "secret".to_string(),
             ..RepositoryItem::default()
         },
         schedule: "@every 24h".to_string(),
-        ..BackupTarget::default()
+        ..BackupRepository::default()
     };
-    let target = Some(target);
+    let repository = Some(repository);
     accept(
         &mut world,
-        Change::SetBackupTarget(Box::new(SetBackupTarget { target })),
+        Change::SetBackupRepository(Box::new(SetBackupRepository { repository })),
     );
     world
 }
@@ -192,7 +192,7 @@ fn a_removal_of_old_backups_gives_way_to_a_backup_that_has_waited() {
     assert_eq!(tick(&mut world), [(Prune, String::new())]);
     world.now += DAY;
     tick(&mut world);
-    world.now += due::LONGEST_WAIT - 60 * SECOND;
+    world.now += due::MAX_WAIT - 60 * SECOND;
     tick(&mut world);
     assert!(items(&world, "n1").volume_jobs.keys().eq(["j2"]));
     world.now += 60 * SECOND;
@@ -230,7 +230,7 @@ fn clusters_and_caches_are_left_out_with_a_reason() {
     });
     world.settle();
     assert_eq!(tick(&mut world), [(Backup, "own".to_string())]);
-    let left_out = Cover::of(&world.state, "n1").left_out;
+    let left_out = Policy::of(&world.state, "n1").left_out;
     assert!(
         left_out["members"].contains("service store is a cluster"),
         "{left_out:?}"

@@ -18,7 +18,7 @@ use super::world::{World, node};
 use crate::core::snapshot::{decode, encode};
 use crate::core::state::{ClusterState, is_wanted};
 use crate::core::volume_backups::due;
-use crate::core::volume_copies;
+use crate::core::volume_replication;
 use crate::model::*;
 use events::{Event, event};
 use host::{Host, Snapshot};
@@ -85,8 +85,10 @@ impl Model {
         let (state, now) = (self.world.state.clone(), self.world.now);
         let mut changes = self.world.next_plan().changes();
         changes.extend(due::changes(&state, now, &mut || self.new_id("j")));
-        changes
-            .extend(volume_copies::plan::plan(&state, now, &mut || self.new_id("c")).map(Change::PlanCopies));
+        changes.extend(
+            volume_replication::plan::plan(&state, now, &mut || self.new_id("c"))
+                .map(Change::PlanReplication),
+        );
         for change in changes {
             self.apply(change);
         }

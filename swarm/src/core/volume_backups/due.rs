@@ -1,7 +1,7 @@
 //! Decides when a backup is due, when it is late, when old backups are removed, and which jobs cannot end any more.
 
-use super::cover::{Cover, Unit};
 use super::labels;
+use super::policy::{ConsistencyGroup, Policy};
 use crate::core::cron::TIMEZONE;
 use crate::core::cron::schedule::Schedule;
 use crate::core::state::ClusterState;
@@ -15,7 +15,7 @@ pub const RETRY: Nanos = 15 * 60 * SECOND;
 pub const GRACE: Nanos = 6 * 3600 * SECOND;
 const PRUNE_EVERY: Nanos = 24 * 3600 * SECOND;
 /// No backup runs while old backups are removed. The removal is ended when a backup has waited this long.
-pub const LONGEST_WAIT: Nanos = 3600 * SECOND;
+pub const MAX_WAIT: Nanos = 3600 * SECOND;
 
 /// The changes that the leader should propose now. `new_id` makes object ids.
 pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() -> String) -> Vec<Change> {
@@ -24,7 +24,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         .values()
         .filter_map(|job| lost(state, job).or_else(|| overdue(state, job, now)))
         .collect();
-    let Some(target) = &state.backup_target else {
+    let Some(repository) = &state.backup_repository else {
         return changes;
     };
     let mut start = |kind: VolumeJobKind, node_id: &str, volumes: Vec<String>| {
@@ -37,24 +37,24 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         })
     };
     for node in state.ready_nodes() {
-        for unit in Cover::of(state, &node.id).units {
-            let volumes = Vec::from_iter(unit.volumes.iter().cloned());
+        for group in Policy::of(state, &node.id).groups {
+            let volumes = Vec::from_iter(group.volumes.iter().cloned());
             let mut records = volumes
                 .iter()
                 .filter_map(|name| volumes::record(state, &node.id, name));
             let rests =
                 records.any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY);
-            let is_due = due_at(state, &node.id, &unit).is_some_and(|due| due <= now);
-            let obstacle =
+            let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
+            let failed_precondition =
                 || busy(state, &node.id, &volumes).or_else(|| not_in_place(state, &node.id, &volumes));
-            if is_due && !rests && obstacle().is_none() {
+            if is_due && !rests && failed_precondition().is_none() {
                 changes.push(start(VolumeJobKind::Backup, &node.id, volumes));
             }
         }
     }
     let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_open());
-    if is_idle && now >= target.pruned_at.max(target.since) + PRUNE_EVERY {
-        // The node with the newest backup is known to reach the target.
+    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_EVERY {
+        // The node with the newest backup is known to reach the repository.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
@@ -85,7 +85,7 @@ fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Chan
         other.kind() == VolumeJobKind::Backup
             && other.is_open()
             && other.number > job.number
-            && now >= other.created_at + LONGEST_WAIT
+            && now >= other.created_at + MAX_WAIT
     };
     let is_overdue = job.kind() == VolumeJobKind::Prune
         && job.is_open()
@@ -118,7 +118,7 @@ pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Op
 
 /// Why no job may begin on these volumes now.
 pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
-    let moves = state.volume_moves.values().filter(|of| of.has_part(node_id));
+    let moves = state.volume_moves.values().filter(|of| of.involves(node_id));
     let moving = moves
         .flat_map(|of| &of.volumes)
         .find(|volume| volumes.contains(volume));
@@ -126,26 +126,26 @@ pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<S
     moving.or_else(|| volumes::open_job(state, node_id, volumes))
 }
 
-/// The schedules of the unit's services. Empty if backups are made only by hand.
-pub fn schedules(state: &ClusterState, unit: &Unit) -> Vec<Schedule> {
-    let (Some(target), Some(cluster)) = (&state.backup_target, &state.cluster) else {
+/// The schedules of the group's services. Empty if backups are made only by hand.
+pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule> {
+    let (Some(repository), Some(cluster)) = (&state.backup_repository, &state.cluster) else {
         return Vec::new();
     };
     let zone = cluster.spec.labels.get(TIMEZONE).map_or("", String::as_str);
-    let texts = unit
+    let texts = group
         .writers
         .iter()
-        .map(|(service, _)| labels::schedule(&service.spec).unwrap_or(&target.schedule));
+        .map(|(service, _)| labels::schedule(&service.spec).unwrap_or(&repository.schedule));
     // The text `off` is no schedule. All other texts were checked before they were stored.
     texts
         .filter_map(|text| Schedule::parse(text, zone).ok())
         .collect()
 }
 
-/// When the unit's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
-pub fn due_at(state: &ClusterState, node_id: &str, unit: &Unit) -> Option<Timestamp> {
-    let (target, schedules) = (state.backup_target.as_ref()?, schedules(state, unit));
-    let records = unit
+/// When the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
+pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
+    let (repository, schedules) = (state.backup_repository.as_ref()?, schedules(state, group));
+    let records = group
         .volumes
         .iter()
         .map(|name| volumes::record(state, node_id, name));
@@ -157,12 +157,12 @@ pub fn due_at(state: &ClusterState, node_id: &str, unit: &Unit) -> Option<Timest
     let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::saved_at));
     match saved.min()? {
         0 => {
-            let with_data = unit
+            let with_data = group
                 .writers
                 .iter()
                 .filter(|(_, task)| volumes::node_with_data(task) == node_id);
             let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
-            (!schedules.is_empty()).then(|| first.max(target.since))
+            (!schedules.is_empty()).then(|| first.max(repository.since))
         }
         saved => schedules
             .iter()

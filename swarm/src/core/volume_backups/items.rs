@@ -12,7 +12,7 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
     for job in own.filter(|job| job.is_open() && has_turn(state, job)) {
         items.put(job_item(state, job));
     }
-    let Some(target) = &state.backup_target else {
+    let Some(repository) = &state.backup_repository else {
         return items;
     };
     let needs_restore = |record: &VolumeRecord| {
@@ -27,7 +27,7 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
             .by(By::Node, node_id)
             .any(|record| needs_restore(record))
     {
-        items.put(target.repository.clone());
+        items.put(repository.item.clone());
     }
     items
 }
@@ -70,7 +70,7 @@ fn job_item(state: &ClusterState, job: &VolumeJob) -> VolumeJobItem {
     }
     let users = volumes::live_users(state, &job.node_id, &job.volumes);
     for service in users.filter_map(|task| state.services.get(&task.service_id)) {
-        item.longest_pause = item.longest_pause.max(labels::pause(&service.spec));
+        item.max_pause = item.max_pause.max(labels::pause(&service.spec));
         match labels::get(&service.spec, labels::BEFORE) {
             "" => {}
             command => drop(item.before.insert(service.id.clone(), command.to_string())),

@@ -56,14 +56,14 @@ pub fn pause(spec: &ServiceSpec) -> Nanos {
 /// Why the task's volumes are neither saved nor restored for its sake.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let (spec, name, label) = (&service.spec, &service.spec.name, BACKUP);
-    let asked = get(spec, label);
-    if asked == OFF {
+    let requested = get(spec, label);
+    if requested == OFF {
         Some(format!("service {name} has the label {label}=off"))
     } else if copies_itself(spec) {
         Some(format!(
             "service {name} is a cluster that copies its own data, and an old copy could break it"
         ))
-    } else if asked.is_empty() && get(spec, AFFINITY_LABEL) == "false" {
+    } else if requested.is_empty() && get(spec, AFFINITY_LABEL) == "false" {
         Some(format!(
             "service {name} has the label {AFFINITY_LABEL}=false, so its data counts as a cache"
         ))

@@ -13,12 +13,12 @@ pub struct Candidate {
     /// The argument of `skep volume choose`.
     pub name: String,
     pub description: String,
-    /// The instant of the data, if it is known.
+    /// The time of the data, if it is known.
     pub at: Option<Timestamp>,
 }
 
 impl Candidate {
-    /// Gives an age if `now` is set. A text that is stored must not change with time, so it gives the instant instead.
+    /// Gives an age if `now` is set. A text that is stored must not change with time, so it gives the timestamp instead.
     pub fn text(&self, now: Option<Timestamp>) -> String {
         let when = match (self.at, now) {
             (Some(at), Some(now)) => format!(", {} old", age(now.saturating_sub(at) / SECOND)),
@@ -66,9 +66,9 @@ pub fn of(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
         };
         add(on_node(&replica.node_id), description, None);
     }
-    if let Some(copy) = lookup::newest_copy(state, record) {
-        let description = format!("on {}", state.name_of_node(&copy.to));
-        add("copy".to_string(), &description, Some(copy.holder.at));
+    if let Some(replication) = lookup::newest_standby(state, record) {
+        let description = format!("on {}", state.name_of_node(&replication.to));
+        add("copy".to_string(), &description, Some(replication.standby.at));
     }
     match &record.backup {
         _ if record.has_unrecorded_backups => add("backup".to_string(), "the newest in the repository", None),

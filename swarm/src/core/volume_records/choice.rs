@@ -3,7 +3,7 @@
 use super::group::Group;
 use super::lookup;
 use crate::core::state::{ClusterState, node_name};
-use crate::core::volume_copies::failover;
+use crate::core::volume_replication::failover;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -57,7 +57,7 @@ pub fn change(
         ..ChooseVolume::default()
     };
     match choice {
-        Choice::Copy => return use_copy(state, record, new_id),
+        Choice::Copy => return use_standby(state, record, new_id),
         Choice::Empty => choose.set_source(VolumeSource::Empty),
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
@@ -88,28 +88,29 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
 }
 
 /// A node that works gets the copy back. Otherwise the copy takes over on its own node.
-fn use_copy(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
-    let copy = lookup::newest_copy(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
+fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
+    let replication =
+        lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
     let mut together = Group::of_volume(state, record).volumes.into_iter();
     if !state.is_ready(&record.node_id) || together.any(|one| one.state() == VolumeState::Unreadable) {
         let of = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
         let moves = vec![VolumeMove { id, ..of }];
         return Ok(Change::StartMoves(StartMoves { moves }));
     }
-    if !state.may_run(&copy.to) {
+    if !state.may_run(&replication.to) {
         return Err(format!(
             "{} has the copy, and is down",
-            state.name_of_node(&copy.to)
+            state.name_of_node(&replication.to)
         ));
     }
     Ok(Change::StartVolumeJob(VolumeJob {
         id,
         kind: VolumeJobKind::Restore as i32,
         node_id: record.node_id.clone(),
-        volumes: copy.volumes.clone(),
-        copy: Some(CopyInstant {
-            copy_id: copy.id.clone(),
-            at: copy.holder.at,
+        volumes: replication.volumes.clone(),
+        recovery_point: Some(RecoveryPoint {
+            replication_id: replication.id.clone(),
+            at: replication.standby.at,
         }),
         ..VolumeJob::default()
     }))

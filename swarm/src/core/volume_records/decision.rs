@@ -25,7 +25,7 @@ pub enum Reason<'a> {
     Split(&'a VolumeRecord),
     /// The data is unavailable, and a person must choose what replaces it.
     Unavailable,
-    /// The data is unavailable, and its backup is not from the same instant as the data of this volume.
+    /// The data is unavailable, and its backup is not from the same time as the data of this volume.
     Inconsistent(&'a VolumeRecord),
     /// The backup would be restored, but each node uses another volume of that name. Only `placement.rs` finds this.
     NoFreeNode,
@@ -53,7 +53,7 @@ pub fn decide<'a>(group: &Group<'a>) -> Decision<'a> {
         return Decision::Start;
     }
     for record in gone.iter().copied() {
-        if let Some(reason) = obstacle(group, record) {
+        if let Some(reason) = failed_precondition(group, record) {
             return Decision::Wait(record, reason);
         }
     }
@@ -96,7 +96,7 @@ pub fn may_be_outdated(state: &ClusterState, record: &VolumeRecord) -> bool {
 }
 
 /// Why data other than the volume's recorded backup may be the newest.
-fn obstacle<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
+fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
     let state = group.state;
     if let Some(node_id) = state.volume_scans.keys().next().filter(|_| record.is_unverified) {
         return Some(Reason::Unscanned(node_id));
@@ -107,12 +107,12 @@ fn obstacle<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a
             VolumeState::Unmarked => group.backup_of(record).is_some(),
             _ => true,
         };
-    let has_newer = lookup::newest_copy(state, record).is_some()
+    let has_newer = lookup::newest_standby(state, record).is_some()
         || record.has_unrecorded_backups && group.uses_backups(record);
     (is_doubtful || has_newer).then_some(Reason::Unavailable)
 }
 
-/// A volume that would be restored, and another volume whose data would be from another instant.
+/// A volume that would be restored, and another volume whose data would be from another time.
 fn inconsistency<'a>(
     group: &Group<'a>,
     gone: &[&'a VolumeRecord],

@@ -179,19 +179,24 @@ pub fn is_being_replaced(state: &ClusterState, record: &VolumeRecord) -> bool {
         })
 }
 
-/// The newest whole copy of the volume, if it is newer than the recorded backup.
-pub fn newest_copy<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Option<&'a VolumeCopy> {
+/// The newest complete copy of the volume, if it is newer than the recorded backup.
+pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Option<&'a VolumeReplication> {
     let name = std::slice::from_ref(&record.name);
-    let copies = state.volume_copies.values().map(|copy| &**copy);
-    copies
-        .filter(|copy| copy.covers(&record.node_id, name) && state.nodes.contains_key(&copy.to))
-        .filter(|copy| copy.is_whole() && copy.holder.at >= record.saved_at())
-        .max_by_key(|copy| copy.holder.at)
+    let replications = state
+        .volume_replications
+        .values()
+        .map(|replication| &**replication);
+    replications
+        .filter(|replication| {
+            replication.covers(&record.node_id, name) && state.nodes.contains_key(&replication.to)
+        })
+        .filter(|replication| replication.is_complete() && replication.standby.at >= record.saved_at())
+        .max_by_key(|replication| replication.standby.at)
 }
 
 /// Whether the volume may have data in a backup or a copy.
 pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
-    record.backup.is_some() || record.has_unrecorded_backups || newest_copy(state, record).is_some()
+    record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
 /// The newest generation that a node has from a history that the managers have lost.

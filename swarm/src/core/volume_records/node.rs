@@ -23,9 +23,9 @@ pub enum Step {
     Mark,
     /// Nothing yet: Docker creates the volume with the container.
     Create,
-    /// Set the data aside, and mark an empty folder.
+    /// Retain the data under another name, and mark an empty folder.
     Reset,
-    /// Set the data aside, restore [`VolumeItem::backup`], and mark it.
+    /// Retain the data under another name, restore [`VolumeItem::backup`], and mark it.
     Restore,
     /// The reason, for users.
     Wait(String),

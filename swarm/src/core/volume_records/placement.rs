@@ -34,7 +34,7 @@ impl<'a> DataPlacement<'a> {
             blocked: None,
             bars: volumes::bars(state, task),
         };
-        if let Some((record, reason)) = obstacle(&group) {
+        if let Some((record, reason)) = failed_precondition(&group) {
             placement.blocked = Some(candidates::error(&group, record, reason));
         } else if placement.is_recorded && !task.preassigned {
             placement.bars.extend(bars(&group, pinned.is_some()));
@@ -50,7 +50,7 @@ impl<'a> DataPlacement<'a> {
 }
 
 /// Why no node may run the group's tasks, and the volume that causes it.
-pub fn obstacle<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
+pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
     if let Decision::Wait(record, reason) = decide(group) {
         return Some((record, reason));
     }

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::model::payload::{PayloadItem, payload_key};
 use crate::model::volume_backup::{RepositoryItem, VolumeJobItem};
-use crate::model::volume_copy::{CopyItem, LeaseItem};
 use crate::model::volume_move::MoveItem;
 use crate::model::volume_record::{VolumeItem, VolumeScanItem};
+use crate::model::volume_replication::{LeaseItem, ReplicationItem};
 
 /// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
 #[derive(Clone, PartialEq, Message)]
@@ -163,10 +163,10 @@ items! {
     moves: MoveItem = "30", |of| of.id.clone();
     /// Backups, restores and the like that this node carries out now.
     volume_jobs: VolumeJobItem = "31", |item| item.job.id.clone();
-    /// The target of backups. A node gets this one item only while it has `volume_jobs` or a volume to restore, and never stores it.
+    /// The backup repository. A node gets this one item only while it has `volume_jobs` or a volume to restore, and never stores it.
     repositories: RepositoryItem = "33", |repository| repository.location.clone();
     /// Copies of volumes from or on this node.
-    copies: CopyItem = "34", |copy| copy.id.clone();
+    replications: ReplicationItem = "34", |replication| replication.id.clone();
     /// The leases that this node has, or is a witness of.
     leases: LeaseItem = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.

@@ -1,7 +1,7 @@
 //! Saves and restores the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After each restore, every
 //! database passes its own check and has each commit that it confirmed before the backup began.
 //!
-//! CI uses a folder as the target. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test uses its S3 server, kills
+//! CI uses a folder as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test uses its S3 server, kills
 //! processes in the middle of a freeze and of a restore, and loses a node. That test leaves the cluster with two nodes.
 
 use std::fs;
@@ -86,7 +86,7 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
         );
         site.check_went_back_to(&before, home)?;
 
-        // While the target is away, the service goes on, but does not start on empty volumes.
+        // While the repository is away, the service goes on, but does not start on empty volumes.
         fs::rename(&repository, &away)?;
         refusal(other, "volume backup postgres", "finds no repository")?;
         wait_for_words("the last backup of counter, postgres, redis, sqlite", || {
@@ -181,7 +181,7 @@ pub fn in_s3(site: &Site) -> Result<()> {
         server.exec(&[&signed[..], &request].concat())?.ok()
     };
     wait::every(PAUSE, "the bucket", PATIENCE, || put("", "").map(Some))?;
-    let set_target = |secret: &str| {
+    let set_repository = |secret: &str| {
         let mut set = server.skep_command(&[
             "volume",
             "target",
@@ -197,9 +197,9 @@ pub fn in_s3(site: &Site) -> Result<()> {
             PATIENCE,
         )
     };
-    let refused = set_target("wrong")?.refused()?;
+    let refused = set_repository("wrong")?.refused()?;
     ensure!(refused.contains("the secret key is wrong"), "{refused}");
-    keep_password(site, &set_target(S3_SECRET)?.ok()?)?;
+    keep_password(site, &set_repository(S3_SECRET)?.ok()?)?;
     let password = keep_password(site, &skep(server, "volume password --new")?)?;
     skep(server, &format!("volume password --password-file {password}"))?;
     kill_during_freeze(site, home, server)?;
@@ -210,7 +210,7 @@ pub fn in_s3(site: &Site) -> Result<()> {
         "?policy=",
         &json!({"Version": "2012-10-17", "Statement": [rule]}).to_string(),
     )?;
-    let limited = set_target(S3_SECRET)?.ok()?;
+    let limited = set_repository(S3_SECRET)?.ok()?;
     ensure!(limited.contains("may not delete"), "{limited}");
     wait_for_words("may not delete", || skep(server, "volume prune"))?;
     let before = site.confirmed()?;

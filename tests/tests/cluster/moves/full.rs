@@ -1,4 +1,4 @@
-//! Fills the real disks of two nodes, one after the other: first that of a copy's holder, then that of the node with the data. Nothing
+//! Fills the real disks of two nodes, one after the other: first that of a copy's standby node, then that of the node with the data. Nothing
 //! may be lost, the task must go on, and the data must be able to leave the full disk.
 //!
 //! This test runs only with `SKEP_COPY_FAULTS`. CI fills the disk of a move's target (`moves.rs`), and disks without a cluster
@@ -24,7 +24,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
 }
 
-/// The instant of the copy's newest change.
+/// The time of the copy's newest change.
 fn changed_at(manager: &Node) -> Result<Option<i64>> {
     let all: Value = serde_json::from_str(&skep(manager, "volume copies -o json")?)?;
     Ok(all["copies"][0]["held"]["changed_at"]
@@ -43,34 +43,34 @@ fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
 
 fn full_disks() -> Result<()> {
     let cluster = Cluster::builder("full").nodes(2).own_hardware().build()?;
-    let (holder, source) = (cluster.node(1), cluster.node(2));
-    sh(holder, ROOMS)?;
+    let (standby, source) = (cluster.node(1), cluster.node(2));
+    sh(standby, ROOMS)?;
     swarm::form_with(&cluster, 1)?;
     let options =
         "--mount src=data,dst=/data --constraint node.hostname==node2 --label skep.volume.unpin=true";
     let tasks = swarm::create(&cluster, "db", &Vec::from_iter(options.split(' ')), "1/1")?;
     let change = format!("dd if=/dev/urandom of={FILE} bs=1M count=4 conv=notrunc,fsync status=none");
     sh(source, &change)?;
-    skep(holder, "volume copies --every 2s")?;
-    let first = wait_for_change(holder, None)?;
+    skep(standby, "volume copies --every 2s")?;
+    let first = wait_for_change(standby, None)?;
 
-    sh(holder, "fallocate -l 900M /var/lib/docker/skep-copies/fill")?;
+    sh(standby, "fallocate -l 900M /var/lib/docker/skep-copies/fill")?;
     sh(source, &change)?;
-    wait_for_words("disk is full", || skep(holder, "volume copies"))?;
-    println!("{}", skep(holder, "volume copies")?);
-    sh(holder, "rm /var/lib/docker/skep-copies/fill")?;
+    wait_for_words("disk is full", || skep(standby, "volume copies"))?;
+    println!("{}", skep(standby, "volume copies")?);
+    sh(standby, "rm /var/lib/docker/skep-copies/fill")?;
     let second =
-        wait_for_change(holder, first.max(changed_at(holder)?)).context("the holder has room again")?;
+        wait_for_change(standby, first.max(changed_at(standby)?)).context("the holder has room again")?;
 
     ensure!(source.fill_disk()?, "the source's disk is not full");
     wait_for_words("is full", || {
-        holder.docker_ok(&["node", "inspect", source.name()])
+        standby.docker_ok(&["node", "inspect", source.name()])
     })?;
     sh(source, &change)?;
-    wait_for_change(holder, second).context("the source's disk is full")?;
-    let now = holder.exec(&["date", "-u", "+%FT%TZ"])?.ok()?;
+    wait_for_change(standby, second).context("the source's disk is full")?;
+    let now = standby.exec(&["date", "-u", "+%FT%TZ"])?.ok()?;
     refusal(
-        holder,
+        standby,
         &format!("volume restore data --yes --at {}", now.trim()),
         "no space left",
     )?;
@@ -80,12 +80,12 @@ fn full_disks() -> Result<()> {
     );
 
     let sum = sh(source, &format!("md5sum <{FILE}"))?;
-    skep(holder, "volume move data --to node1 --yes --detach")?;
-    wait_for_words("db.1", || holder.engine(&["ps"])?.ok())
-        .with_context(|| format!("{:?}", skep(holder, "volume moves")))?;
-    println!("{}", skep(holder, "volume moves")?);
+    skep(standby, "volume move data --to node1 --yes --detach")?;
+    wait_for_words("db.1", || standby.engine(&["ps"])?.ok())
+        .with_context(|| format!("{:?}", skep(standby, "volume moves")))?;
+    println!("{}", skep(standby, "volume moves")?);
     ensure!(
-        sh(holder, &format!("md5sum <{FILE}"))? == sum,
+        sh(standby, &format!("md5sum <{FILE}"))? == sum,
         "the data has changed"
     );
     source.free_disk()?;

@@ -128,7 +128,7 @@ impl Site {
         Ok(())
     }
 
-    /// Restoring only one volume would mix two instants, so a person chooses.
+    /// Restoring only one volume would mix two points in time, so a person chooses.
     fn one_volume_vanishes(&self) -> Result<()> {
         let home = self.wait_for_data("newer")?;
         self.stop_services()?;

@@ -209,9 +209,9 @@ impl Site {
     /// Waits until the newest move meets the condition.
     pub fn wait_for(&self, what: &str, condition: impl Fn(&Move) -> bool) -> Result<Move> {
         let found = wait::every(PAUSE, what, PATIENCE, || {
-            let asked = self.cluster.living().next().context("all nodes are off")?;
+            let manager = self.cluster.living().next().context("all nodes are off")?;
             let mut all: Vec<serde_json::Value> =
-                serde_json::from_str(&asked.skep(&["volume", "moves", "-o", "json"])?)?;
+                serde_json::from_str(&manager.skep(&["volume", "moves", "-o", "json"])?)?;
             let row = all.pop().context("there is no move")?;
             let newest = Move::deserialize(&row)?;
             ensure!(condition(&newest), "{row}");
@@ -233,7 +233,7 @@ impl Site {
         });
         let (task, _) = commits.map_err(|error| self.with_tasks(&error))?;
         let confirmed = self.confirmed()?;
-        // No command can begin in the instant of a freeze.
+        // No command can begin during a freeze.
         let (report, _) = wait::every(PAUSE, "a check between two freezes", PATIENCE, || {
             let output = home.engine(&["exec", &task.id, "databases", "check"])?;
             Ok((!output.to_string().contains("paused container")).then_some(output))
@@ -309,7 +309,7 @@ impl Site {
             .try_for_each(|name| Ok(fs::write(self.witness.join(name), "")?))
     }
 
-    /// Checks that no other node has data that a task could start on, and that no work folder is left. Removes what was kept aside.
+    /// Checks that no other node has data that a task could start on, and that no work folder is left. Removes what was retained.
     pub fn check_leftovers(&self, home: &Node) -> Result<()> {
         for node in &self.cluster.nodes {
             let find = "cd /var/lib/docker/volumes; find . -mindepth 2 -maxdepth 3";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::generation::{issue, issue_from_backup, relocate, transfer_copies, update};
+use super::generation::{issue, issue_from_backup, relocate, transfer_replications, update};
 use super::reports::request_scans;
 use crate::core::apply::entry::{Answer, At};
 use crate::core::refusal::{blocked, invalid, not_found};
@@ -73,7 +73,7 @@ fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -
             false => !has_replica && (has_sibling || known.id != group.volumes[0].id),
         };
         if lookup::rejoined_replica(before, known).is_some_and(|replica| replica.node_id == node_id) {
-            transfer_copies(state, known, node_id);
+            transfer_replications(state, known, node_id);
         }
         relocate(state, at, &known.id, node_id);
         update(state, &known.id, |record| match is_missing {
@@ -88,7 +88,7 @@ fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -
 /// Gives the volumes a backup or no data. Their nodes keep the present data under another name.
 fn replace(state: &mut ClusterState, at: At, group: &Group, c: &ChooseVolume) -> Answer {
     let before = group.state;
-    if c.source() == VolumeSource::Backup && (before.backup_target.is_none() || c.backup.id.is_empty()) {
+    if c.source() == VolumeSource::Backup && (before.backup_repository.is_none() || c.backup.id.is_empty()) {
         return Err(not_found("backup", &c.backup.id));
     }
     let tasks = group
@@ -128,7 +128,7 @@ fn is_taken(state: &ClusterState, record: &VolumeRecord) -> bool {
 }
 
 pub fn import(state: &mut ClusterState, at: At, c: &ImportVolumes) -> Answer {
-    if state.backup_target.is_none() {
+    if state.backup_repository.is_none() {
         return Err(blocked("the swarm has no target for backups"));
     }
     let count = state.volumes.len();
@@ -163,7 +163,10 @@ pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> Answer {
     for id in chosen.map(|record| record.id.clone()).collect::<Vec<_>>() {
         state.volumes.remove(&id);
     }
-    let failovers = state.volume_moves.values_mut().filter(|of| of.copy.is_some());
+    let failovers = state
+        .volume_moves
+        .values_mut()
+        .filter(|of| of.recovery_point.is_some());
     for of in failovers.filter(|of| of.source.kept.contains(&c.volume)) {
         Arc::make_mut(of).source.kept.retain(|name| *name != c.volume);
     }

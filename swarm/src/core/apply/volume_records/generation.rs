@@ -155,11 +155,13 @@ pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
 }
 
 /// The volume's host has joined again as this node, with the same data. So its copies are now those of the new node.
-pub fn transfer_copies(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
+pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
     let name = std::slice::from_ref(&record.name);
-    let copies = state.volume_copies.values_mut();
-    for copy in copies.filter(|copy| copy.covers(&record.node_id, name) && copy.to != node_id) {
-        Arc::make_mut(copy).from = node_id.to_string();
+    let replications = state.volume_replications.values_mut();
+    for replication in replications
+        .filter(|replication| replication.covers(&record.node_id, name) && replication.to != node_id)
+    {
+        Arc::make_mut(replication).from = node_id.to_string();
     }
 }
 

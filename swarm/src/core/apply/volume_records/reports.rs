@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::generation::{establish, relocate, transfer_copies, update};
+use super::generation::{establish, relocate, transfer_replications, update};
 use crate::core::apply::entry::{Answer, At};
 use crate::core::state::{By, ClusterState};
 use crate::core::volume_records::decision::{is_unavailable, pending_scan};
@@ -99,7 +99,7 @@ fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
         return;
     };
     if newer.is_none() {
-        transfer_copies(state, &record, &replica.node_id);
+        transfer_replications(state, &record, &replica.node_id);
     }
     update(state, id, |record| {
         record.is_established = true;
@@ -139,11 +139,11 @@ pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
 
 /// The managers go on from an older state. Volumes may have been moved, restored and saved since.
 pub fn state_restored(state: &mut ClusterState, at: At) {
-    let has_target = state.backup_target.is_some();
+    let has_repository = state.backup_repository.is_some();
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {
             record.is_unverified = true;
-            record.has_unrecorded_backups = has_target;
+            record.has_unrecorded_backups = has_repository;
         });
     }
     request_scans(state, at);

@@ -35,8 +35,8 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
 pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Result<Change, String> {
     let group = Users::on(&world.state, from).group(&[volume.to_string()]);
     if let Some(reason) = group
-        .obstacle()
-        .or_else(|| group.misfit(&world.state.nodes[to], &[]))
+        .failed_precondition()
+        .or_else(|| group.unschedulable_reason(&world.state.nodes[to], &[]))
     {
         return Err(reason);
     }
@@ -56,7 +56,7 @@ pub fn show(world: &World) -> String {
     let state = &world.state;
     let line = |of: &VolumeMove| {
         let nodes = state.nodes.keys().map(String::as_str);
-        let told: Vec<&str> = nodes
+        let reported: Vec<&str> = nodes
             .filter(|node| items(state, node).iter().any(|item| item.id == of.id))
             .collect();
         let (volumes, services) = (of.volumes.join(","), of.services.join(","));
@@ -66,7 +66,7 @@ pub fn show(world: &World) -> String {
             of.from,
             of.to,
             of.phase().word(),
-            told.join(","),
+            reported.join(","),
             of.error
         );
         format!("{}\n", line.trim_end())

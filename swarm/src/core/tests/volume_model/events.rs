@@ -8,10 +8,10 @@ use super::host::{Contents, Host};
 use super::{HOSTS, Model};
 use crate::core::faults::{Facts, find};
 use crate::core::state::node_name;
-use crate::core::volume_backups::cover::Cover;
-use crate::core::volume_copies::{cover, failover};
+use crate::core::volume_backups::policy::Policy;
 use crate::core::volume_records::choice::{self, Choice};
 use crate::core::volume_records::group::Group;
+use crate::core::volume_replication::{failover, policy};
 use crate::core::volumes;
 use crate::model::*;
 
@@ -179,13 +179,15 @@ impl Model {
     }
 
     fn protect(&mut self, has_backups: bool, has_copies: bool) {
-        let target = has_backups.then(|| BackupTarget {
+        let target = has_backups.then(|| BackupRepository {
             schedule: "@every 24h".to_string(),
-            ..BackupTarget::default()
+            ..BackupRepository::default()
         });
-        self.apply(Change::SetBackupTarget(Box::new(SetBackupTarget { target })));
+        self.apply(Change::SetBackupRepository(Box::new(SetBackupRepository {
+            repository: target,
+        })));
         let every = if has_copies { 60 * SECOND } else { 0 };
-        self.apply(Change::SetCopyInterval(SetCopyInterval { every }));
+        self.apply(Change::SetReplicationInterval(SetReplicationInterval { every }));
     }
 
     fn deploy(&mut self, service: usize) {
@@ -245,8 +247,8 @@ impl Model {
 
     fn start_jobs(&mut self, host: usize, kind: VolumeJobKind) {
         let (state, node_id) = (self.world.state.clone(), self.hosts[host].node_id.clone());
-        for unit in Cover::of(&state, &node_id)
-            .units
+        for unit in Policy::of(&state, &node_id)
+            .groups
             .iter()
             .filter(|_| state.may_run(&node_id))
         {
@@ -274,8 +276,11 @@ impl Model {
 
     fn fail_over(&mut self, node_id: &str) -> bool {
         let state = self.world.state.clone();
-        let units = cover::on(&state, node_id).into_iter().map(|unit| unit.volumes);
-        let copies = state.volume_copies.values().filter(|copy| copy.from == node_id);
+        let units = policy::on(&state, node_id).into_iter().map(|unit| unit.volumes);
+        let copies = state
+            .volume_replications
+            .values()
+            .filter(|copy| copy.from == node_id);
         let mut is_started = false;
         for names in units.chain(copies.map(|copy| copy.volumes.clone())) {
             if let Ok(of) = failover::propose(&state, node_id, &names) {
@@ -289,7 +294,9 @@ impl Model {
     fn start_failover(&mut self, of: VolumeMove) -> bool {
         let moves = vec![of.clone()];
         let is_started = self.apply(Change::StartMoves(StartMoves { moves }));
-        let contents = of.copy.and_then(|instant| self.copy_contents(&instant.copy_id));
+        let contents = of
+            .recovery_point
+            .and_then(|instant| self.copy_contents(&instant.replication_id));
         if let Some(contents) = contents.filter(|_| is_started) {
             self.accept(&of.from, contents);
             self.replace_namesakes(&of.to, &of.volumes);
@@ -314,7 +321,7 @@ impl Model {
             members.flat_map(|host| self.hosts[host].disk.values().filter_map(|folder| folder.data));
         let state = &self.world.state;
         let copies = state
-            .volume_copies
+            .volume_replications
             .values()
             .filter(|copy| state.nodes.contains_key(&copy.to));
         let in_copies = copies

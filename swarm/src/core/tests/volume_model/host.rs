@@ -1,4 +1,4 @@
-//! The simulated agents. Each step of theirs is that of `agent/src/volumes/`, `backups/`, `copies/` or `moves/`, on a disk in memory.
+//! The simulated agents. Each step of theirs is that of `agent/src/volumes/`, `backups/`, `replication/` or `moves/`, on a disk in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,7 +116,7 @@ impl Model {
             .values()
             .for_each(|of| self.run_move(host, &items, of));
         items
-            .copies
+            .replications
             .values()
             .for_each(|copy| self.run_copy(host, &items, copy));
         self.report_volumes(host, &items);
@@ -233,8 +233,8 @@ impl Model {
 
     /// The data that a restore puts in place.
     fn contents_for(&self, job: &VolumeJob) -> Option<Contents> {
-        let mut contents = match &job.copy {
-            Some(instant) => self.copy_contents(&instant.copy_id)?,
+        let mut contents = match &job.recovery_point {
+            Some(instant) => self.copy_contents(&instant.replication_id)?,
             None => self
                 .repository
                 .iter()
@@ -305,7 +305,7 @@ impl Model {
                 let host = &mut self.hosts[host];
                 if let Some(contents) = host
                     .received
-                    .get(item.copy_id.as_ref().unwrap_or(&item.id))
+                    .get(item.replication_id.as_ref().unwrap_or(&item.id))
                     .cloned()
                 {
                     let replaced = contents
@@ -315,7 +315,7 @@ impl Model {
                     host.received.insert(format!("replaced-{}", item.id), replaced);
                     host.install(contents);
                     status.is_complete = true;
-                } else if item.copy_id.is_some() {
+                } else if item.replication_id.is_some() {
                     status.error = "the copy is gone".to_string();
                 }
             }
@@ -336,14 +336,14 @@ impl Model {
     }
 
     /// Makes a round if the last one was a minute ago.
-    fn run_copy(&mut self, host: usize, items: &Items, item: &CopyItem) {
-        let Some(copy) = self.world.state.volume_copies.get(&item.id).cloned() else {
+    fn run_copy(&mut self, host: usize, items: &Items, item: &ReplicationItem) {
+        let Some(copy) = self.world.state.volume_replications.get(&item.id).cloned() else {
             return;
         };
         let holder = self
             .host_of(&copy.to)
             .filter(|holder| !self.hosts[*holder].is_off);
-        let is_due = item.is_source && !item.is_paused && self.world.now - copy.holder.at >= item.every;
+        let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.every;
         let Some(holder) = holder.filter(|_| is_due) else {
             return;
         };
@@ -351,13 +351,17 @@ impl Model {
             return;
         };
         self.hosts[holder].received.insert(item.id.clone(), contents);
-        let status = CopyStatus {
+        let status = ReplicationStatus {
             port: Some(1),
             at: self.world.now,
-            ..CopyStatus::default()
+            ..ReplicationStatus::default()
         };
         let (id, node_id) = (item.id.clone(), copy.to.clone());
-        self.apply(Change::ReportCopy(ReportCopy { id, node_id, status }));
+        self.apply(Change::ReportReplication(ReportReplication {
+            id,
+            node_id,
+            status,
+        }));
     }
 
     fn report_volumes(&mut self, host: usize, items: &Items) {

@@ -1,0 +1,96 @@
+//! A file of changes to the contents of a copy's files, as frames of the wire format with the file's id as the path.
+//!
+//! Applying a journal again, after a crash in the middle, gives the same result: each byte ends as its last change says, and a byte
+//! without a change is never touched.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Read, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::layout::{failed, path_of};
+use crate::core::blocks::SPAN;
+use crate::core::index::Id;
+use crate::core::wire::{self, Body, Extent, Write};
+use crate::error::Error;
+use crate::io::content::data_in;
+use crate::receiver::apply::Target;
+
+pub struct Journal {
+    path: PathBuf,
+    file: BufWriter<File>,
+    pub bytes: u64,
+}
+
+impl Journal {
+    pub fn create(path: PathBuf) -> Result<Self, Error> {
+        let file = BufWriter::new(File::create(&path).map_err(failed("create", &path))?);
+        Ok(Self { path, file, bytes: 0 })
+    }
+
+    pub fn add(&mut self, id: Id, change: Body) -> Result<(), Error> {
+        let frame = wire::encode(&path_of(id), change);
+        self.bytes += 4 + frame.len() as u64;
+        let length = (frame.len() as u32).to_be_bytes();
+        let written = self
+            .file
+            .write_all(&length)
+            .and_then(|()| self.file.write_all(&frame));
+        written.map_err(|error| failed("write", &self.path)(error))
+    }
+
+    /// Adds the changes that make a part of the file what it is now.
+    pub fn add_present(
+        &mut self,
+        id: Id,
+        (file, path): (&File, &Path),
+        range: Range<u64>,
+    ) -> Result<(), Error> {
+        let runs = data_in(file, range.clone()).map_err(|errno| failed("read", path)(errno.into()))?;
+        let mut done = range.start;
+        for run in runs.into_iter().chain(std::iter::once(range.end..range.end)) {
+            if done < run.start {
+                let (offset, length) = (done, run.start - done);
+                self.add(id, Body::Hole(Extent { offset, length }))?;
+            }
+            for offset in run.clone().step_by(SPAN as usize) {
+                let mut data = vec![0; (run.end - offset).min(SPAN) as usize];
+                file.read_exact_at(&mut data, offset)
+                    .map_err(|error| failed("read", path)(error))?;
+                self.add(id, Body::Write(Write { offset, data }))?;
+            }
+            done = run.end;
+        }
+        Ok(())
+    }
+
+    /// Returns when the content is on disk. The caller syncs the name.
+    pub fn finish(mut self) -> Result<(), Error> {
+        let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_data());
+        synced.map_err(failed("write", &self.path))
+    }
+}
+
+/// Applies the journal's changes for the chosen files.
+pub fn replay(
+    path: &Path,
+    target: &mut Target,
+    is_chosen: impl Fn(Id) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    let damaged = || Error::Damaged(format!("{} is cut short or invalid", path.display()));
+    let unreadable = failed("read", path);
+    let mut reader = BufReader::new(File::open(path).map_err(&unreadable)?);
+    while !reader.fill_buf().map_err(&unreadable)?.is_empty() {
+        let mut length = [0; 4];
+        reader.read_exact(&mut length).map_err(|_| damaged())?;
+        let mut frame = vec![0; (u32::from_be_bytes(length) as usize).min(wire::MAX_FRAME_BYTES)];
+        reader.read_exact(&mut frame).map_err(|_| damaged())?;
+        let (name, change) = wire::decode(&frame).map_err(|_| damaged())?;
+        let id = String::from_utf8_lossy(&name).parse().map_err(|_| damaged())?;
+        if is_chosen(id)? {
+            target.apply(&name, change)?;
+        }
+    }
+    Ok(())
+}

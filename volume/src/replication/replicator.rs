@@ -1,0 +1,131 @@
+//! The source's side of a copy's session. Each round has these steps:
+//!
+//! 1. [`Replicator::catch_up`] sends what has changed, while the programs run.
+//! 2. [`Replicator::capture`] looks at the last changes, while the programs are frozen. It never waits for the network.
+//! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and tells the target that it has a recovery point.
+
+use std::path::PathBuf;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::core::wire::{Body, Commit};
+use crate::error::Error;
+use crate::io::link::Link;
+use crate::options::Options;
+use crate::sender::Pass;
+use crate::sender::driver::Driver;
+use crate::sender::pass::{Mode, Session, expect};
+
+/// Sends folders to [`hold`](super::hold) on another node. It may be idle between rounds for any time.
+///
+/// After an error, or after one of its futures was dropped, a replicator is of no more use. The folders are never changed.
+pub struct Replicator(Driver<Folders>);
+
+struct Folders {
+    sessions: Vec<Session>,
+    /// The target has a recovery point from this session, and no change has been sent since.
+    is_current: bool,
+}
+
+impl Replicator {
+    /// Connects to the target, and waits until that has listed and hashed what it has. No path may contain a symbolic link.
+    pub async fn start(
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+        folders: Vec<PathBuf>,
+        options: Options,
+    ) -> Result<Self, Error> {
+        let session = |folder| Session::new(folder, options, watch::Sender::default());
+        let folders = Folders {
+            sessions: folders.into_iter().map(session).collect(),
+            is_current: false,
+        };
+        let mut driver = Driver::new(stream, folders);
+        let learn = |all: &mut Folders, link: &Link| {
+            all.sessions.iter_mut().try_for_each(|one| one.learn_target(link))
+        };
+        driver.run(learn).await?;
+        Ok(Self(driver))
+    }
+
+    /// Makes passes while they get clearly shorter. Returns the last pass, and whether the target's newest recovery point is still current.
+    /// If so, the round needs no [`Replicator::capture`].
+    pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
+        let pass = self.0.catch_up(Folders::live_pass).await?;
+        Ok((pass, self.0.run(|all, _| Ok(all.is_current)).await?))
+    }
+
+    /// Notes the last changes. If no program has written meanwhile, they make a recovery point. The inner error says that one has written.
+    ///
+    /// This reads what was written just before. If that is much and the file system has reflinks, it takes a reflink instead.
+    pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
+        let capture = |all: &mut Folders, link: &Link| {
+            link.hold();
+            all.is_current = false;
+            match all.send_changes(link, Mode::Frozen) {
+                Err(error @ Error::StillWritten { .. }) => Ok(Err(error)),
+                other => other.map(Ok),
+            }
+        };
+        self.0.run(capture).await
+    }
+
+    /// Sends what was captured. With a `commit`, returns when the target has that recovery point on disk. Without, the target keeps its last one.
+    pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
+        let end = move |all: &mut Folders, link: &Link| {
+            link.release()?;
+            all.each(link, |session| session.send_snapshots(link))?;
+            if commit.is_some() {
+                all.each(link, |session| session.send_checksums(link))?;
+            }
+            link.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
+            expect(link, &Body::Synced(()))?;
+            all.is_current = commit.is_some();
+            Ok(())
+        };
+        self.0.run(end).await
+    }
+
+    /// Waits until the connection breaks or the target fails. This future may be dropped at any time.
+    pub async fn broken(&mut self) -> Error {
+        self.0.broken().await
+    }
+}
+
+impl Folders {
+    fn each(
+        &mut self,
+        link: &Link,
+        mut work: impl FnMut(&mut Session) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        (0..).zip(&mut self.sessions).try_for_each(|(number, session)| {
+            link.send(b"", Body::Select(number))?;
+            work(session)
+        })
+    }
+
+    fn send_changes(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
+        let (start, mut all) = (Instant::now(), Pass::default());
+        self.each(link, |session| {
+            let pass = session.send_changes(link, mode)?;
+            (all.read, all.sent) = (all.read + pass.read, all.sent + pass.sent);
+            all.compared += pass.compared;
+            all.mounts.extend(pass.mounts);
+            Ok(())
+        })?;
+        all.took = start.elapsed();
+        Ok(all)
+    }
+
+    fn live_pass(&mut self, link: &Link) -> Result<Pass, Error> {
+        let (start, pass) = (Instant::now(), self.send_changes(link, Mode::Live)?);
+        self.is_current &= pass.sent == 0;
+        link.send(b"", Body::Sync(()))?;
+        expect(link, &Body::Synced(()))?;
+        Ok(Pass {
+            took: start.elapsed(),
+            ..pass
+        })
+    }
+}

@@ -1,0 +1,358 @@
+//! Collects the source's changes on the target, and makes them count all at once.
+//!
+//! No byte of the newest state changes before the next state is complete. Writes to that state's files wait in a redo journal. New
+//! files are written directly, because no state names them yet. A commit first saves the bytes that it will overwrite, then replaces
+//! the head, and then applies the journal. After a crash, `store/repair.rs` applies the journal again, or drops it.
+
+mod history;
+pub mod repair;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rustix::fs::{OFlags, SeekFrom, seek};
+use rustix::io::Errno;
+
+use self::history::History;
+use super::journal::Journal;
+use super::layout::{Head, Held, Layout, path_of, remove};
+use crate::core::clock::commit_time;
+use crate::core::entry::{Kind, memory_of_name};
+use crate::core::index::{self, File, Id, Index};
+use crate::core::wire::{Body, Commit};
+use crate::error::Error;
+use crate::io::folder::Folder;
+use crate::io::link::GoOn;
+use crate::io::size::disk_space_of;
+use crate::options::Options;
+use crate::receiver::apply::Target;
+
+/// The free space is checked again after this many bytes. A change counts as at least one block of the disk.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
+const MIN_BYTES: u64 = 4096;
+
+pub struct Store<'a> {
+    layout: &'a Layout,
+    files: &'a Folder,
+    target: Target<'a>,
+    options: Options,
+    head: Head,
+    history: History<'a>,
+    /// The index of the newest state. It is empty before the first recovery point.
+    committed: Index,
+    /// The index with all changes that have arrived.
+    pub index: Index,
+    /// The size of the files in `index`.
+    bytes: u64,
+    last_id: Id,
+    redo: Option<Journal>,
+    /// The disk space that applying the journal may take. A run of zeros is short in the journal, but not in its file.
+    replay_bytes: u64,
+    /// The parts of the newest state's files that the journal changes.
+    overwritten: BTreeMap<Id, Vec<Range<u64>>>,
+    /// The bytes that may be written before the next check of the free space.
+    allowance: u64,
+    memory: u64,
+}
+
+impl<'a> Store<'a> {
+    /// `files` is the folder `files/` of a copy that `repair::for_changes` has prepared.
+    pub fn open(
+        layout: &'a Layout,
+        files: &'a Folder,
+        folders: usize,
+        options: Options,
+        go_on: GoOn<'a>,
+    ) -> Result<Self, Error> {
+        let head = layout.head()?;
+        let index = layout.index(&head)?;
+        let mut store = Self {
+            layout,
+            files,
+            target: Target::new(files, go_on, 0),
+            options,
+            history: History::new(layout),
+            committed: if head.is_complete() {
+                index.clone()
+            } else {
+                Index::default()
+            },
+            memory: index.memory(),
+            bytes: index.bytes(),
+            index,
+            last_id: head.last_id,
+            head,
+            redo: None,
+            replay_bytes: 0,
+            overwritten: BTreeMap::new(),
+            allowance: 0,
+        };
+        for root in (0..folders).map(|folder| index::name(folder, b"")) {
+            if !store.index.names.contains_key(&root) {
+                store.make(root, Kind::of(Kind::DIRECTORY))?;
+            }
+        }
+        Ok(store)
+    }
+
+    pub fn held(&self) -> Held {
+        self.head.held
+    }
+
+    /// Takes one change for a valid path in the folder with this number.
+    pub fn change(&mut self, folder: usize, path: &[u8], change: Body) -> Result<(), Error> {
+        let name = index::name(folder, path);
+        match change {
+            Body::Make(kind) => self.make(name, kind),
+            Body::Link(existing) => {
+                self.use_memory(memory_of_name(&name))?;
+                match self.index.find(&index::name(folder, &existing))? {
+                    (_, file) if file.kind.is_directory() => Err(Error::Protocol("it links to a directory")),
+                    (id, _) => self.index.add_name(name, id),
+                }
+            }
+            Body::Remove(()) => self.index.remove_name(&name),
+            Body::Attributes(attributes) => {
+                let (_, file) = self.index.find(&name)?;
+                let before = file.memory();
+                // A clone has no spare capacity. A decoded message can have a lot, which the estimate would miss.
+                file.attributes = Some(attributes.clone());
+                let added = file.memory().saturating_sub(before);
+                self.use_memory(added)
+            }
+            Body::Checksum(checksum) => {
+                self.index.find(&name)?.1.checksum = checksum;
+                Ok(())
+            }
+            _ => self.change_contents(&name, change),
+        }
+    }
+
+    fn make(&mut self, name: Vec<u8>, kind: Kind) -> Result<(), Error> {
+        let file = File {
+            kind,
+            ..File::default()
+        };
+        self.use_memory(memory_of_name(&name) + file.memory())?;
+        self.last_id += 1;
+        if file.kind.is_file() {
+            self.reserve(MIN_BYTES)?;
+            self.target
+                .apply(&path_of(self.last_id), Body::Make(Kind::of(Kind::FILE)))?;
+        }
+        self.index.files.insert(self.last_id, file);
+        self.index.add_name(name, self.last_id)
+    }
+
+    fn change_contents(&mut self, name: &[u8], change: Body) -> Result<(), Error> {
+        let (id, file) = self.index.find(name)?;
+        let (range, bytes) = match &change {
+            _ if !file.kind.is_file() => return Err(Error::Protocol("its file has no contents")),
+            Body::Resize(size) if i64::try_from(*size).is_ok() => {
+                let old = std::mem::replace(&mut file.size, *size);
+                self.bytes = self.bytes.saturating_sub(old).saturating_add(*size);
+                (old.min(*size)..old, 0)
+            }
+            Body::Write(write) => (
+                inside(file, write.offset, write.data.len() as u64)?,
+                write.data.len() as u64,
+            ),
+            Body::Zeros(extent) => (inside(file, extent.offset, extent.length)?, extent.length),
+            Body::Hole(extent) => (inside(file, extent.offset, extent.length)?, 0),
+            _ => return Err(Error::Protocol("it is no change of a file")),
+        };
+        self.reserve(bytes.max(MIN_BYTES))?;
+        if !self.committed.files.contains_key(&id) {
+            self.head.held.bytes += if self.head.is_complete() { 0 } else { bytes };
+            return self.target.apply(&path_of(id), change);
+        }
+        if let Body::Resize(size) = change {
+            self.check_size(id, size)?;
+        }
+        self.use_memory(size_of::<Range<u64>>() as u64)?;
+        self.overwritten.entry(id).or_default().push(range);
+        let redo = match &mut self.redo {
+            Some(redo) => redo,
+            None => self.redo.insert(Journal::create(
+                self.layout.numbered("redo", self.head.number + 1),
+            )?),
+        };
+        redo.add(id, change)?;
+        self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_BYTES));
+        // The journal holds all that a file has grown by, so the limit must follow the new size.
+        let size = self.bytes.max(self.head.held.bytes);
+        match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
+            true => Err(Error::Backlog),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if the file system cannot store a file of this size. In the replay of the journal, that failure would be permanent.
+    fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
+        let path = path_of(id);
+        let file = self
+            .files
+            .find(&path)
+            .and_then(|handle| handle.open(OFlags::RDONLY));
+        // lseek(2) has the same limit as ftruncate(2), and changes nothing.
+        let result = match file.and_then(|file| seek(file, SeekFrom::Start(size))) {
+            Err(Errno::INVAL) => Err(Errno::FBIG),
+            other => other.map(drop),
+        };
+        result.map_err(self.files.error("resize", &path))
+    }
+
+    /// Frees the space of new files that have lost their names.
+    pub fn end_pass(&mut self) -> Result<(), Error> {
+        for (id, file) in self.index.remove_nameless() {
+            self.overwritten.remove(&id);
+            if file.kind.is_file() && !self.committed.files.contains_key(&id) {
+                self.target.apply(&path_of(id), Body::Remove(()))?;
+            }
+        }
+        self.bytes = self.index.bytes();
+        let ranges: usize = self.overwritten.values().map(Vec::len).sum();
+        self.memory = self.index.memory() + (ranges * size_of::<Range<u64>>()) as u64;
+        Ok(())
+    }
+
+    /// Makes all changes count. Returns when they are on disk.
+    pub fn commit(&mut self, mut commit: Commit) -> Result<(), Error> {
+        if commit.at <= 0 {
+            return Err(Error::Protocol("its time is out of range"));
+        }
+        commit.at = commit_time(commit.at, self.head.held.at, history::now_ns());
+        if commit.at < self.head.held.at {
+            tracing::warn!("a copy of volumes has times in the future; correcting them");
+            self.history.clamp_times(&mut self.head, commit.at)?;
+        }
+        self.end_pass()?;
+        let has_changed = self.redo.is_some() || self.index != self.committed;
+        let mut head = match has_changed {
+            true => self.prepare(commit)?,
+            false => self.head,
+        };
+        head.held.at = commit.at;
+        self.layout.write_head(&head)?;
+        self.head = head;
+        if has_changed {
+            repair::redo(self.layout, &head, &self.index, &mut self.target)?;
+            remove(&self.layout.numbered("index", head.number - 1))?;
+            if head.oldest == head.number {
+                self.remove_deleted_files()?;
+            }
+            self.committed = self.index.clone();
+        }
+        self.history.expire(&mut self.head, self.files, self.options)
+    }
+
+    /// Writes everything that the next state needs, and returns the head that makes it count.
+    fn prepare(&mut self, commit: Commit) -> Result<Head, Error> {
+        let overwritten = std::mem::take(&mut self.overwritten);
+        let undo_bytes = self.history.undo_bytes(&self.committed, &overwritten)?;
+        let undo_fits = self.reserve_commit(undo_bytes)?;
+        self.target.sync()?;
+        self.redo.take().map(Journal::finish).transpose()?;
+        let mut head = Head {
+            number: self.head.number + 1,
+            last_id: self.last_id,
+            ..self.head
+        };
+        if self.head.is_complete() && undo_fits {
+            head.held.history_bytes +=
+                self.history
+                    .add(&self.head, &self.committed, &self.index, overwritten)?;
+        } else {
+            (head.oldest, head.held.oldest_at) = (head.number, commit.at);
+        }
+        (head.held.changed_at, head.held.pause_ms) = (commit.at, commit.pause_ms);
+        head.held.bytes = self.index.bytes();
+        self.layout.write_index(head.number, &self.index)?;
+        Ok(head)
+    }
+
+    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the history and returns `false`.
+    /// Otherwise a truncated file that is larger than the free space would block the copy forever.
+    fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
+        let replay_bytes = std::mem::take(&mut self.replay_bytes);
+        match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
+            Err(Error::Full { .. }) => {
+                self.reserve(replay_bytes)?;
+                self.history.clear(&mut self.head)?;
+                Ok(false)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Removes the contents of the files that a commit has deleted. Only the history could need them.
+    fn remove_deleted_files(&self) -> Result<(), Error> {
+        let ids = self.committed.files.keys();
+        ids.filter(|id| !self.index.files.contains_key(id))
+            .try_for_each(|id| remove(&self.layout.file(*id)))
+    }
+
+    /// Ends a session. What has arrived of a first copy is kept, so the next session need not send it again.
+    pub fn close(self) -> Result<(), Error> {
+        // A commit that has failed may still have replaced the head.
+        if self.layout.head()?.is_complete() {
+            return remove(&self.layout.numbered("redo", self.layout.head()?.number + 1));
+        }
+        let (number, last_id) = (self.head.number + 1, self.last_id);
+        self.layout.write_index(number, &self.index)?;
+        self.layout.write_head(&Head {
+            number,
+            oldest: number,
+            last_id,
+            ..self.head
+        })
+    }
+
+    /// Fails if writing `bytes` could leave less space than must stay free, although the history has given way.
+    fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
+        if self.allowance < bytes {
+            let options = Options {
+                keep_free: self.options.keep_free.saturating_add(bytes),
+                ..self.options
+            };
+            // The history does not give way to something that cannot fit anyway.
+            let max_bytes = disk_space_of(self.files)?
+                .spare(self.options.keep_free)
+                .saturating_add(self.head.held.history_bytes);
+            if bytes <= max_bytes {
+                self.history.expire(&mut self.head, self.files, options)?;
+            }
+            let spare = disk_space_of(self.files)?.spare(self.options.keep_free);
+            self.allowance = spare.min(SPACE_CHECK_BYTES.max(bytes));
+        }
+        let path = || "the copy".to_string();
+        self.allowance = self
+            .allowance
+            .checked_sub(bytes)
+            .ok_or_else(|| Error::Full { path: path() })?;
+        Ok(())
+    }
+
+    fn use_memory(&mut self, bytes: u64) -> Result<(), Error> {
+        self.memory += bytes;
+        match self.memory > self.options.memory {
+            true => Err(Error::TooLarge {
+                limit: self.options.memory,
+            }),
+            false => Ok(()),
+        }
+    }
+}
+
+fn inside(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
+    // The kernel refuses an empty hole, and the replay of a journal must not fail.
+    if length == 0 {
+        return Err(Error::Protocol("it changes an empty part of its file"));
+    }
+    #[cfg(test)]
+    if skep_fuzz::is_planted() {
+        return Ok(offset..offset.saturating_add(length));
+    }
+    let end = offset.checked_add(length).filter(|end| *end <= file.size);
+    Ok(offset..end.ok_or(Error::Protocol("it writes beyond the end of its file"))?)
+}

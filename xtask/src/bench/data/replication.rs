@@ -1,0 +1,108 @@
+//! The part of `cargo xtask bench data` that measures a copy on another node: its cost while the data is idle, the bytes for 1 % of
+//! changed pages, and, while the task writes, the freeze and how old the copy gets.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use serde::Serialize;
+use serde_json::Value;
+use skep_tests::{Node, swarm, wait};
+
+use super::folder::{FILE_MB, MB, PAGE, PATIENCE, change_pages, sh};
+use crate::bench::usage;
+
+const PAUSE: Duration = Duration::from_millis(250);
+/// The rounds that are watched while the task writes.
+const ROUNDS: usize = 3;
+
+/// Times are in seconds.
+#[derive(Serialize)]
+pub struct Figures {
+    pub first_copy: f64,
+    /// The share of a core that the source's agent takes while the data is idle, and that it takes without any copy.
+    pub idle: f64,
+    pub without_copy: f64,
+    pub sent_bytes: u64,
+    pub max_freeze: f64,
+    /// The highest age of the copy. That much would be lost if the source died at the worst moment.
+    pub highest_age: f64,
+}
+
+fn now_s() -> Result<f64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64())
+}
+
+/// Waits for a recovery point after `since`. Returns that recovery point and its freeze.
+fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
+    let found = wait::every(PAUSE, "an instant of the copy", PATIENCE, || {
+        let all: Value = serde_json::from_str(&manager.skep(&["volume", "copies", "-o", "json"])?)?;
+        let number = |key: &str| all["copies"][0]["held"][key].as_f64().unwrap_or(0.0);
+        ensure!(number("at") / 1e9 > since, "{all}");
+        Ok(Some((number("at") / 1e9, number("pause_ms") / 1e3)))
+    });
+    Ok(found?.0)
+}
+
+/// The share of a core that the node's agent and its children take in this time.
+fn load(node: &Node, time: Duration) -> Result<f64> {
+    let before = usage::cpu_with_children_s(node.agent()?)?;
+    std::thread::sleep(time);
+    Ok((usage::cpu_with_children_s(node.agent()?)? - before) / time.as_secs_f64())
+}
+
+fn sent_bytes(source: &Node) -> Result<u64> {
+    let text = sh(source, "ss -tinH state established dport = :7947")?.stdout;
+    let found = text
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix("bytes_sent:")?.parse().ok());
+    found.with_context(|| format!("no connection to the holder: {text}"))
+}
+
+/// The service `db` runs on `source`, with a folder of `megabytes`.
+pub fn measure(
+    manager: &Node,
+    source: &Node,
+    container: &swarm::TaskContainer,
+    megabytes: u64,
+    every: Duration,
+) -> Result<Figures> {
+    let (without_copy, began) = (load(source, every / 2)?, Instant::now());
+    manager.skep(&["volume", "copies", "--every", &format!("{}s", every.as_secs())])?;
+    let (first, _) = next_recovery_point(manager, 0.0)?;
+    let first_copy = began.elapsed().as_secs_f64();
+    let (second, _) = next_recovery_point(manager, first)?;
+    let idle = load(source, every)?;
+
+    next_recovery_point(manager, second)?;
+    let before = sent_bytes(source)?;
+    change_pages(source, megabytes)?;
+    next_recovery_point(manager, now_s()?)?;
+    let after = sent_bytes(source)?;
+    // A new connection counts from zero.
+    let sent_bytes = after.checked_sub(before).unwrap_or(after);
+
+    // About 150 pages a second, all over the files.
+    let (files, pages) = (megabytes.div_ceil(FILE_MB), megabytes.min(FILE_MB) * MB / PAGE);
+    let writer = format!(
+        "while usleep 5000; do dd status=none conv=notrunc if=/dev/urandom of=/db/$((RANDOM % {files})) bs={PAGE} count=1 \
+         seek=$(((RANDOM * 32768 + RANDOM) % {pages})); done"
+    );
+    source
+        .engine(&["exec", "--detach", &container.id, "sh", "-c", &writer])?
+        .ok()?;
+    let (mut last, mut max_freeze) = next_recovery_point(manager, now_s()?)?;
+    let mut highest_age = 0.0;
+    for _ in 1..ROUNDS {
+        let (at, freeze) = next_recovery_point(manager, last)?;
+        (highest_age, max_freeze) = (f64::max(highest_age, now_s()? - last), max_freeze.max(freeze));
+        last = at;
+    }
+    Ok(Figures {
+        first_copy,
+        idle,
+        without_copy,
+        sent_bytes,
+        max_freeze,
+        highest_age,
+    })
+}
