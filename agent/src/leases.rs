@@ -124,12 +124,12 @@ fn start_watchdog(common: &Common, files: &Files, child: &mut Option<Child>) -> 
         .as_mut()
         .is_some_and(|child| matches!(child.try_wait(), Ok(None)));
     if !is_running && in_place(|| files.lock())?.is_some() {
-        let mut command = own_command("warden");
+        let mut command = own_command("watchdog");
         command.args([&common.state_dir, &common.run_dir()]);
         command
             .stdin(std::process::Stdio::null())
             .stdout(std::process::Stdio::null());
-        *child = Some(command.spawn().on_file("start", "skep volume warden")?);
+        *child = Some(command.spawn().on_file("start", "skep volume watchdog")?);
     }
     Ok(())
 }

@@ -41,7 +41,7 @@ pub enum Error {
     Peer { text: String, transient: bool },
     #[error("the copy is damaged: {0}")]
     Damaged(String),
-    #[error("the copy has no such instant")]
+    #[error("the copy has no such recovery point")]
     NoRecoveryPoint,
     #[error("too many changes have arrived since the last whole copy")]
     Backlog,

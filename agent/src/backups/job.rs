@@ -68,7 +68,7 @@ impl Job {
             .next()
             .cloned();
         let repository =
-            repository.ok_or_else(|| VolumeError::permanent("the swarm has no target for backups"))?;
+            repository.ok_or_else(|| VolumeError::permanent("the swarm has no backup repository"))?;
         run_worker(&repository, work, |bytes| self.count(bytes)).await
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the volumes of other swarms in a repository, so that a new swarm can take them over (`skep volume target --recover`).
+//! Finds the volumes of other swarms in a repository, so that a new swarm can take them over (`skep volume repository --recover`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -141,7 +141,7 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
         state
             .backup_repository
             .as_deref()
-            .context("the swarm has no target for backups: set one with 'skep volume target'")
+            .context("the swarm has no backup repository: set one with 'skep volume repository'")
     };
     let change = match request {
         Request::Repository => return Ok(json!(state.backup_repository.as_deref().map(shown))),

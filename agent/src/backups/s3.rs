@@ -153,7 +153,7 @@ impl S3 {
                     return response.map_err(|reason| {
                         let hint = match reason.contains("UnknownIssuer") {
                             true => {
-                                ". Give the server's root certificate to 'skep volume target' with --ca-file"
+                                ". Give the server's root certificate to 'skep volume repository' with --ca-file"
                             }
                             false => "",
                         };

@@ -55,13 +55,13 @@ pub enum VolumeCommand {
     /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No data is removed
     Forget { volume: String },
     /// Keep a copy of each volume on another node, or show the copies
-    Copies(replication::ReplicationOptions),
+    Replication(replication::ReplicationOptions),
     /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest writes are lost
     Failover(replication::FailoverOptions),
     /// Get the data out of a copy that this host has, when its swarm is lost
     Unpack(unpack::UnpackOptions),
     /// Set or show where backups go. From then on, the volumes of all services are saved on a schedule
-    Target(repository::RepositoryOptions),
+    Repository(repository::RepositoryOptions),
     /// Confirm that you keep the password of the backups outside of the swarm, by entering it
     Password {
         /// Add a new password, because the old one is lost
@@ -73,7 +73,7 @@ pub enum VolumeCommand {
     },
     /// Make a backup of a volume now, together with the other volumes of its tasks
     Backup(backups::Which),
-    /// List the backups in the target
+    /// List the backups in the repository
     Backups {
         volume: Option<String>,
         #[command(flatten)]
@@ -111,7 +111,7 @@ pub enum VolumeCommand {
     Transfer(Log),
     /// Renew the leases of volumes, and freeze tasks whose lease has run out; started by the agent
     #[command(hide = true)]
-    Warden { state_dir: PathBuf, run_dir: PathBuf },
+    Watchdog { state_dir: PathBuf, run_dir: PathBuf },
     /// Freeze containers for a backup or a copy; started by the agent
     #[command(hide = true)]
     Freeze {
@@ -151,11 +151,11 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             );
         }
         VolumeCommand::Choose(options) => choose::run(options).await?,
-        VolumeCommand::Copies(options) => replication::run(options).await?,
+        VolumeCommand::Replication(options) => replication::run(options).await?,
         VolumeCommand::Failover(options) => replication::fail_over(options).await?,
-        VolumeCommand::Warden { state_dir, run_dir } => watchdog::run(&state_dir, &run_dir).await?,
+        VolumeCommand::Watchdog { state_dir, run_dir } => watchdog::run(&state_dir, &run_dir).await?,
         VolumeCommand::Unpack(options) => unpack::run(options).await?,
-        VolumeCommand::Target(options) => repository::run(options).await?,
+        VolumeCommand::Repository(options) => repository::run(options).await?,
         VolumeCommand::Password { new, password_file } => {
             repository::password(new, password_file.as_deref()).await?
         }
@@ -194,13 +194,13 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
 }
 
 fn notes(row: &Value) -> Vec<String> {
-    let moving = match (row["moving_to"].as_str(), row["obstacle"].as_str()) {
+    let moving = match (row["moving_to"].as_str(), row["failed_precondition"].as_str()) {
         (Some(node), _) => Some(format!("moving to {node}")),
         (None, reason) => reason.map(|reason| format!("cannot move: {reason}")),
     };
     let saving = match (row["not_covered"].as_str(), row["backup_error"].as_str()) {
-        _ if row["is_kept_aside"] == true => {
-            Some("data that a move, a fail-over or a restore has kept aside".to_string())
+        _ if row["is_retained"] == true => {
+            Some("data that a move, a fail-over or a restore has retained".to_string())
         }
         (Some(reason), _) => Some(format!("no backups: {reason}")),
         (None, error) => error.map(|error| format!("the last backup failed: {error}")),

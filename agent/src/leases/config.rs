@@ -66,8 +66,8 @@ impl Files {
         Files {
             config: state_dir.join("leases.json"),
             armed: state_dir.join("leases-armed.json"),
-            lock: run_dir.join("warden.lock"),
-            notes: run_dir.join("warden.json"),
+            lock: run_dir.join("watchdog.lock"),
+            notes: run_dir.join("watchdog.json"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! `skep volume warden`: the process that renews this node's leases, and freezes the tasks of a lease that has run out. It needs neither
+//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of a lease that has run out. It needs neither
 //! the agent nor a manager. It exits when no lease is left, and when a newer agent is to replace it.
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
@@ -254,5 +254,5 @@ fn complain(error: &anyhow::Error) {
 
 /// The watchdog shares the agent's journal. A journal that hangs or is gone must not stop the watchdog.
 fn log(text: String) {
-    tokio::task::spawn_blocking(move || writeln!(std::io::stderr(), "skep volume warden: {text}"));
+    tokio::task::spawn_blocking(move || writeln!(std::io::stderr(), "skep volume watchdog: {text}"));
 }

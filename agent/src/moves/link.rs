@@ -126,7 +126,7 @@ impl Connection {
     pub async fn read_handshake(mut line: Line) -> io::Result<Connection> {
         let length = line.read_u32().await?;
         if length > MAX_HANDSHAKE_BYTES {
-            return Err(io::Error::other("the greeting is too long"));
+            return Err(io::Error::other("the handshake is too long"));
         }
         let mut bytes = vec![0; length as usize];
         line.read_exact(&mut bytes).await?;

@@ -1,4 +1,4 @@
-//! Handles `skep volume copies` and `skep volume failover` on a manager, and finds the copy for `skep volume restore --at`.
+//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the copy for `skep volume restore --at`.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub enum Request {
     List,
     /// In nanoseconds; 0 for no copies.
     SetInterval(Nanos),
-    /// Sets the swarm's label `skep.volume.copy-nodes`.
+    /// Sets the swarm's label `skep.volume.replication-nodes`.
     SetNodes(String),
     /// A [`Proposed`] for each group of volumes.
     ProposeFailover {
@@ -38,7 +38,7 @@ pub enum Request {
 pub struct Overview {
     /// The swarm's time between two copies, in seconds; 0 if copies are off.
     pub every_s: i64,
-    /// The names of the nodes that may store copies of services without the label `skep.volume.copy-nodes`.
+    /// The names of the nodes that may store copies of services without the label `skep.volume.replication-nodes`.
     pub nodes: Vec<String>,
     pub copies: Vec<ReplicationRow>,
 }

@@ -4,7 +4,7 @@
 //! | path | what it holds |
 //! |---|---|
 //! | `copy/` | the copy itself (`volume/src/replication/layout.rs`) |
-//! | `greeting` | what the source has said about the volumes |
+//! | `handshake` | what the source has said about the volumes |
 //! | `generation` | the swarm's generation at the last session |
 
 use std::collections::BTreeSet;
@@ -64,7 +64,7 @@ impl StandbyStore {
     ) -> Result<(PathBuf, Options), VolumeError> {
         let folder = self.root().await?.join(&handshake.id);
         self.store.ensure_same_users(handshake.root_uid)?;
-        let (location, note) = (folder.join("copy"), folder.join("greeting"));
+        let (location, note) = (folder.join("copy"), folder.join("handshake"));
         in_place(|| {
             disk::make_folder(&location).on_file("create", &location)?;
             if handshake.wanted_at.is_none() {
@@ -156,7 +156,7 @@ impl StandbyStore {
 
 /// Reads the source's handshake, which names the volumes of the copy in this folder. This function blocks.
 pub fn stored_handshake(folder: &Path) -> Result<Handshake, VolumeError> {
-    let note = folder.join("greeting");
+    let note = folder.join("handshake");
     let bytes = disk::read(&note).on_file("read", &note)?;
     Handshake::decode(bytes.as_slice())
         .map_err(|_| VolumeError::permanent(format!("{} is damaged", note.display())))

@@ -377,7 +377,7 @@ fn backup_is_missing(
         ),
     };
     let remedy = format!(
-        "mend the cause (skep volume target changes the place or the key); then skep volume backup {first} --node {name}"
+        "mend the cause (skep volume repository changes the place or the key); then skep volume backup {first} --node {name}"
     );
     Some(Fault::new(
         &format!("{name}/{first}"),

@@ -24,7 +24,7 @@ pub fn title(change: &Change) -> Option<String> {
         Change::UpdateCluster(_) => "update the swarm".to_string(),
         Change::CreateIngressAddress(c) => format!("create ingress address {}", c.spec.address),
         Change::RemoveIngressAddress(c) => format!("remove ingress address {}", c.id),
-        Change::SetBackupRepository(_) => "set the target of backups".to_string(),
+        Change::SetBackupRepository(_) => "set the backup repository".to_string(),
         _ => return None,
     };
     Some(text)

@@ -31,7 +31,7 @@ pub struct VolumeReplication {
     /// When the copy is removed, unless its source is away then; 0 while a task needs the copy.
     #[prost(int64, tag = "7")]
     pub expires_at: Timestamp,
-    /// The label `skep.volume.copy-nodes` no longer allows the standby node, so the source sends nothing more.
+    /// The label `skep.volume.replication-nodes` no longer allows the standby node, so the source sends nothing more.
     #[prost(bool, tag = "13")]
     pub is_forbidden: bool,
     /// `apply` fills in this field and the following ones.

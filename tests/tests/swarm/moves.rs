@@ -273,7 +273,7 @@ fn there(stage: &Stage) -> Result<()> {
         .docker_ok(&words("volume inspect --format {{.Labels.stack}} moves-data"))?;
     ensure!(label == "shop", "{label}");
     let listed = stage.node(2).skep(&["volume", "ls"])?;
-    has_all(&listed, &["moves-data has moved to node3", "kept aside"])
+    has_all(&listed, &["moves-data has moved to node3", "retained"])
 }
 
 /// Empties the third node, which also has a volume that no service uses.

@@ -43,7 +43,7 @@ pub fn handshake() -> Handshake {
 
 pub fn check_handshake(theirs: &Handshake) -> Result<(), Error> {
     if !theirs.starts_with(MAGIC) {
-        return Err(Error::Protocol("its greeting belongs to another protocol"));
+        return Err(Error::Protocol("its handshake belongs to another protocol"));
     }
     let oldest = u16::from_be_bytes([theirs[8], theirs[9]]);
     let newest = u16::from_be_bytes([theirs[10], theirs[11]]);

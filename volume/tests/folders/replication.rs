@@ -231,7 +231,7 @@ async fn idle_data_needs_no_freeze_and_no_history() {
     tokio::time::sleep(SETTLE).await;
     assert!(
         !pair.replicator.catch_up().await.unwrap().1,
-        "the target has no instant yet"
+        "the target has no recovery point yet"
     );
     pair.round(1).await.unwrap();
     let (pass, is_current) = pair.replicator.catch_up().await.unwrap();

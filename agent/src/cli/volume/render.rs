@@ -152,7 +152,7 @@ pub fn moves(rows: Vec<MoveRow>) -> String {
     if rows.is_empty() {
         return "no volume has been moved".to_string();
     }
-    let mut table = table(&["VOLUMES", "FROM", "TO", "STATE", "KEPT ASIDE"]);
+    let mut table = table(&["VOLUMES", "FROM", "TO", "STATE", "RETAINED"]);
     for row in rows {
         let kept = row
             .kept

@@ -1,4 +1,4 @@
-//! `skep volume copies` and `skep volume failover`.
+//! `skep volume replication` and `skep volume failover`.
 
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
@@ -17,14 +17,14 @@ use crate::replication::requests::{Overview, Proposed, ReplicationRow, Request};
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
-    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.copy overrules this
+    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrules this
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     every: Option<i64>,
     /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label
-    /// skep.volume.copy-nodes overrules this
+    /// skep.volume.replication-nodes overrules this
     #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
     nodes: Option<String>,
-    /// End the copies and remove them, except for services with the label skep.volume.copy or skep.volume.failover
+    /// End the copies and remove them, except for services with the label skep.volume.replication or skep.volume.failover
     #[arg(long, conflicts_with = "every")]
     off: bool,
     /// Do not ask before copies are removed
@@ -72,7 +72,7 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
             "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
         );
         say!(
-            "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume copies' shows the progress."
+            "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume replication' shows the progress."
         );
     } else if options.off {
         confirm(options.yes, "Remove the copies and their history?")?;

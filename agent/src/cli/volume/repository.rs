@@ -1,4 +1,4 @@
-//! `skep volume target` and `skep volume password`: where backups go, and the password that opens them without the swarm.
+//! `skep volume repository` and `skep volume password`: where backups go, and the password that opens them without the swarm.
 //! No secret is an option, because other users can read a command line.
 
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::cli::migrate::hidden_answer;
 #[derive(Debug, clap::Args)]
 pub struct RepositoryOptions {
     /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY, or asked for. Without a location, the present target is shown
+    /// AWS_SECRET_ACCESS_KEY, or asked for. Without a location, the present repository is shown
     location: Option<String>,
     /// The S3 server, such as https://s3.example.com [default: Amazon S3]
     #[arg(long, value_name = "URL", requires = "location")]
@@ -36,7 +36,7 @@ pub struct RepositoryOptions {
     /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the repository has such backups
     #[arg(long, value_name = "SWARM")]
     recover: Option<String>,
-    /// Make no more backups, and forget the target's keys. The backups stay where they are
+    /// Make no more backups, and forget the repository's keys. The backups stay where they are
     #[arg(long, conflicts_with_all = ["location", "schedule", "recover"])]
     off: bool,
 }
@@ -99,7 +99,7 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
 
 fn shown(repository: Option<RepositoryInfo>) -> String {
     let Some(repository) = repository else {
-        return "The swarm has no target for backups of volumes.".to_string();
+        return "The swarm has no repository for backups of volumes.".to_string();
     };
     let server = if repository.endpoint.is_empty() {
         String::new()
@@ -189,7 +189,7 @@ pub async fn password(is_new: bool, file: Option<&Path>) -> anyhow::Result<()> {
     let repository: Option<RepositoryInfo> = request(Request::Repository).await?;
     ensure!(
         repository.is_some(),
-        "the swarm has no target for backups: set one with 'skep volume target'"
+        "the swarm has no backup repository: set one with 'skep volume repository'"
     );
     if is_new {
         request::<()>(Request::AddPassword(new_password())).await?;

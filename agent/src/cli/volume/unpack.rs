@@ -17,7 +17,7 @@ pub struct UnpackOptions {
     copy: PathBuf,
     /// A new folder, which gets one folder for each volume. Without it, the command only describes the copy
     target: Option<PathBuf>,
-    /// Take the last instant up to this time, such as 2026-12-23T14:05 [default: the newest instant]
+    /// Take the last recovery point up to this time, such as 2026-12-23T14:05 [default: the newest recovery point]
     #[arg(long, value_name = "TIME", requires = "target")]
     at: Option<String>,
 }

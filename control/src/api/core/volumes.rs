@@ -62,8 +62,8 @@ pub fn rows(
             "created": volume["CreatedAt"],
             "services": services,
             "bytes": held.and_then(|held| held.bytes),
-            "is_kept_aside": held.is_some_and(|held| held.is_retained),
-            "obstacle": inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
+            "is_retained": held.is_some_and(|held| held.is_retained),
+            "failed_precondition": inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
             "moving_to": moving.map(|of| state.name_of_node(&of.to)),
         })
     };
@@ -107,7 +107,7 @@ fn not_covered<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> 
         (_, Some(reason)) => Some(reason),
         (None, None) => Some("no task uses it"),
         (Some(_), _) if state.backup_repository.is_none() => {
-            Some("the swarm has no target ('skep volume target')")
+            Some("the swarm has no backup repository ('skep volume repository')")
         }
         (Some(group), _) => due::schedules(state, group)
             .is_empty()

@@ -12,7 +12,7 @@ use crate::model::*;
 
 /// The number of finished jobs that the state keeps for `skep volume jobs`.
 const HISTORY: usize = 100;
-const NO_REPOSITORY: &str = "the swarm has no target for backups: set one with 'skep volume target'";
+const NO_REPOSITORY: &str = "the swarm has no backup repository: set one with 'skep volume repository'";
 
 pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository) -> Answer {
     let is_same = |old: &Arc<BackupRepository>| {
@@ -23,7 +23,7 @@ pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository)
     };
     let old = state.backup_repository.clone().filter(is_same);
     if old.is_none() {
-        fail_all(state, at, VolumeJobPhase::Working, "the target has changed");
+        fail_all(state, at, VolumeJobPhase::Working, "the repository has changed");
     }
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {

@@ -86,7 +86,11 @@ fn standby_is_old(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp
         }
         Some(_) => return None,
     };
-    Some(Finding::warning("volume-copy", text, "skep volume copies"))
+    Some(Finding::warning(
+        "volume-replication",
+        text,
+        "skep volume replication",
+    ))
 }
 
 fn lease_is_missing(

@@ -172,7 +172,7 @@ fn clusters_caches_and_labelled_services_are_left_out_with_a_reason() {
     assert!(
         reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("copies its own data")
     );
-    assert!(reason(world(label(labels::REPLICATION, "off"))).contains("skep.volume.copy=off"));
+    assert!(reason(world(label(labels::REPLICATION, "off"))).contains("skep.volume.replication=off"));
     assert!(reason(world(label("skep.volume.affinity", "false"))).contains("affinity=false"));
 }
 
@@ -527,7 +527,7 @@ fn a_dead_source_is_not_removed_while_its_standby_reboots() {
     });
     let error = world.apply(removal.clone()).refused.unwrap().message;
     assert!(
-        error.contains("Start n2") && error.contains("copy=off"),
+        error.contains("Start n2") && error.contains("replication=off"),
         "{error}"
     );
     update(&mut world, label(labels::REPLICATION, "off"));

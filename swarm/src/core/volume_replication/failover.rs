@@ -210,7 +210,7 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Optio
         format!("Start {standby}, and run 'skep volume failover --from {name}' first")
     };
     Some(format!(
-        "node {name} has the data of {}, and {standby} has a copy. {advice}. To go on without the data, give its services the label skep.volume.copy=off",
+        "node {name} has the data of {}, and {standby} has a copy. {advice}. To go on without the data, give its services the label skep.volume.replication=off",
         replication.volumes.join(", ")
     ))
 }

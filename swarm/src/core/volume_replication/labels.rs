@@ -7,12 +7,12 @@ use crate::core::volume_backups::labels::{OFF, get};
 use crate::model::*;
 
 /// The value is `off`, `on`, or the time between two copies.
-pub const REPLICATION: &str = "skep.volume.copy";
+pub const REPLICATION: &str = "skep.volume.replication";
 /// The constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, the label sets the default.
-pub const NODES: &str = "skep.volume.copy-nodes";
+pub const NODES: &str = "skep.volume.replication-nodes";
 pub const ALL_NODES: &str = "all";
 /// The longest time for which a copy may freeze the task.
-pub const PAUSE: &str = "skep.volume.copy-pause";
+pub const PAUSE: &str = "skep.volume.replication-pause";
 /// For how long the task's node must be away before its copy takes over by itself, or `never`.
 pub const FAILOVER: &str = "skep.volume.failover";
 

@@ -139,7 +139,7 @@ fn settings(state: &ClusterState, node_id: &str, linked: &Group) -> Result<Setti
     let is_requested = state.replication_interval != 0 || failover.is_some() || specs().any(labels::is_on);
     let reason = match is_requested {
         true => failed_precondition(state, node_id, linked, &users),
-        false => Some("copies are off ('skep volume copies')".to_string()),
+        false => Some("copies are off ('skep volume replication')".to_string()),
     };
     if let Some(reason) = reason {
         return Err(LeftOut {

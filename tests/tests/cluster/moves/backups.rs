@@ -48,7 +48,7 @@ pub fn status(node: &Node) -> Result<String> {
     Ok(node.skep_output(&["status"])?.stdout)
 }
 
-/// Writes the password that `skep volume target` has shown into a file that all nodes can read, and returns its path.
+/// Writes the password that `skep volume repository` has shown into a file that all nodes can read, and returns its path.
 fn keep_password(site: &Site, said: &str) -> Result<String> {
     let password = said
         .lines()
@@ -63,7 +63,7 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
     let (home, other) = site.source_and_target()?;
     let (repository, away) = (site.shared("repository"), site.shared("away"));
     let before = site.confirmed()?;
-    let password = keep_password(site, &skep(other, &format!("volume target {repository}"))?)?;
+    let password = keep_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
     let result = (|| {
         wait_for_words("skep volume password", || status(home))?;
         skep(home, &format!("volume password --password-file {password}"))?;
@@ -113,7 +113,7 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
         anonymous_volume_is_reported(other)?;
         replace_lost(site, other, &repository)
     })();
-    result.and(skep(other, "volume target --off").map(drop))
+    result.and(skep(other, "volume repository --off").map(drop))
 }
 
 /// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level above.
@@ -140,11 +140,11 @@ fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
 /// Only `--replace-lost` makes a new repository in the place of one that is gone.
 fn replace_lost(site: &Site, node: &Node, repository: &str) -> Result<()> {
     fs::remove_dir_all(repository)?;
-    let set = format!("volume target {repository} --schedule off");
+    let set = format!("volume repository {repository} --schedule off");
     refusal(node, &set, "add --replace-lost")?;
     ensure!(
         !fs::exists(repository)?,
-        "the refused command has written to the target"
+        "the refused command has written to the repository"
     );
     let password = keep_password(site, &skep(node, &format!("{set} --replace-lost"))?)?;
     skep(node, &format!("volume password --password-file {password}"))?;
@@ -184,7 +184,7 @@ pub fn in_s3(site: &Site) -> Result<()> {
     let set_repository = |secret: &str| {
         let mut set = server.skep_command(&[
             "volume",
-            "target",
+            "repository",
             "s3://swarm/a/b",
             "--endpoint",
             &endpoint,

@@ -16,7 +16,7 @@ const ROOMS: &str = "cd /var/lib/docker; mkdir skep-copies; cp -a volumes /run/v
     for folder in skep-copies volumes; do mount -t tmpfs -o size=1g tmpfs $folder; done; cp -a /run/volumes/. volumes";
 
 pub fn tests() -> Vec<suite::Test<()>> {
-    let test: suite::Test<()> = ("full_disks_of_holder_and_source_lose_nothing", |()| full_disks());
+    let test: suite::Test<()> = ("full_disks_of_standby_and_source_lose_nothing", |()| full_disks());
     Vec::from_iter(std::env::var_os("SKEP_COPY_FAULTS").map(|_| test))
 }
 
@@ -26,7 +26,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 
 /// The time of the copy's newest change.
 fn changed_at(manager: &Node) -> Result<Option<i64>> {
-    let all: Value = serde_json::from_str(&skep(manager, "volume copies -o json")?)?;
+    let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
     Ok(all["copies"][0]["held"]["changed_at"]
         .as_i64()
         .filter(|at| *at > 0))
@@ -35,7 +35,7 @@ fn changed_at(manager: &Node) -> Result<Option<i64>> {
 fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
     let found = wait::every(PAUSE, "a change in the copy", PATIENCE, || {
         let now = changed_at(manager)?;
-        ensure!(now > known, "{}", skep(manager, "volume copies")?);
+        ensure!(now > known, "{}", skep(manager, "volume replication")?);
         Ok(Some(now))
     });
     Ok(found?.0)
@@ -51,16 +51,16 @@ fn full_disks() -> Result<()> {
     let tasks = swarm::create(&cluster, "db", &Vec::from_iter(options.split(' ')), "1/1")?;
     let change = format!("dd if=/dev/urandom of={FILE} bs=1M count=4 conv=notrunc,fsync status=none");
     sh(source, &change)?;
-    skep(standby, "volume copies --every 2s")?;
+    skep(standby, "volume replication --every 2s")?;
     let first = wait_for_change(standby, None)?;
 
     sh(standby, "fallocate -l 900M /var/lib/docker/skep-copies/fill")?;
     sh(source, &change)?;
-    wait_for_words("disk is full", || skep(standby, "volume copies"))?;
-    println!("{}", skep(standby, "volume copies")?);
+    wait_for_words("disk is full", || skep(standby, "volume replication"))?;
+    println!("{}", skep(standby, "volume replication")?);
     sh(standby, "rm /var/lib/docker/skep-copies/fill")?;
-    let second =
-        wait_for_change(standby, first.max(changed_at(standby)?)).context("the holder has room again")?;
+    let second = wait_for_change(standby, first.max(changed_at(standby)?))
+        .context("the standby node has room again")?;
 
     ensure!(source.fill_disk()?, "the source's disk is not full");
     wait_for_words("is full", || {

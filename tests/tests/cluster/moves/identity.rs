@@ -60,7 +60,7 @@ impl Site {
 
     fn target(&self) -> String {
         format!(
-            "volume target {0}/repository --password-file {0}/password --schedule off",
+            "volume repository {0}/repository --password-file {0}/password --schedule off",
             self.shared
         )
     }

@@ -28,14 +28,14 @@ fn now_ns() -> Result<i64> {
 /// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and its standby node.
 fn wait_for_standby<'a>(site: &'a Site, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
     let (confirmed, since) = (site.confirmed()?, now_ns()?);
-    let (row, _) = wait::every(PAUSE, "a new instant", PATIENCE, || {
-        let all: Value = serde_json::from_str(&skep(manager, "volume copies -o json")?)?;
+    let (row, _) = wait::every(PAUSE, "a new recovery point", PATIENCE, || {
+        let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
         let row = &all["copies"][0];
         ensure!(row["held"]["changed_at"].as_i64() > Some(since), "{all}");
         Ok(Some(row.clone()))
     })?;
     let standby = site.nodes().iter().find(|node| row["to"] == node.name());
-    Ok((confirmed, row, standby.context("an unknown holder")?))
+    Ok((confirmed, row, standby.context("an unknown standby node")?))
 }
 
 fn label(node: &Node, change: &str) -> Result<()> {
@@ -49,13 +49,16 @@ pub fn replication(site: &Site) -> Result<()> {
     refusal(any, "volume failover postgres --yes", "is not down")?;
     refusal(
         any,
-        "volume copies --every 3s --nodes node.lables.a==b",
+        "volume replication --every 3s --nodes node.lables.a==b",
         "is not known",
     )?;
-    let output = skep(any, "volume copies --every 3s --nodes node.labels.zone==safe")?;
+    let output = skep(
+        any,
+        "volume replication --every 3s --nodes node.labels.zone==safe",
+    )?;
     ensure!(output.contains("No node meets"), "{output}");
     wait_for_words("allows no other ready node", || super::backups::status(any))?;
-    let output = skep(any, "volume copies --nodes all")?;
+    let output = skep(any, "volume replication --nodes all")?;
     ensure!(output.contains("may go to node1, node2, node3."), "{output}");
     let result = (|| {
         go_back(site)?;
@@ -65,11 +68,11 @@ pub fn replication(site: &Site) -> Result<()> {
         }
         (0..rounds).try_for_each(|round| kills(site, round).with_context(|| format!("round {round}")))
     })();
-    let result = result.with_context(|| format!("{:?}", skep(any, "volume copies")));
-    result.and(skep(any, "volume copies --off --yes").map(drop))?;
+    let result = result.with_context(|| format!("{:?}", skep(any, "volume replication")));
+    result.and(skep(any, "volume replication --off --yes").map(drop))?;
     // A standby node that is killed while its copy is dropped keeps that copy for a day.
     for node in site.nodes().iter().filter(|_| rounds == 0) {
-        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]rden\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
+        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
         wait::every(PAUSE, "the end of copies and child processes", PATIENCE, || {
             let left = node.exec(&["sh", "-c", look])?.ok()?;
             ensure!(left.is_empty(), "{}: {left}", node.name());
@@ -89,7 +92,7 @@ fn go_back(site: &Site) -> Result<()> {
         listed.matches(&format!(" ago on {}", standby.name())).count() == DATABASES.len(),
         "{listed}"
     );
-    let at = row["held"]["changed_at"].as_i64().context("no instant")? / 1_000_000_000;
+    let at = row["held"]["changed_at"].as_i64().context("no recovery point")? / 1_000_000_000;
     let at = home.exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?.ok()?;
     let (later, row, _) = wait_for_standby(site, home)?;
     println!("    frozen for {} ms", row["held"]["pause_ms"]);
@@ -104,7 +107,7 @@ fn go_back(site: &Site) -> Result<()> {
     let first = site.check_went_back_to(&kept, home)?;
     ensure!(
         first[3] <= later[3] + 1,
-        "the restore took a later instant: {first:?}, {later:?}"
+        "the restore took a later recovery point: {first:?}, {later:?}"
     );
     site.check_leftovers(home)
 }
@@ -122,7 +125,7 @@ fn crash_worker(node: &Node) -> Result<()> {
 /// All nodes share the list of confirmed commits, so a second writer would show there.
 fn cut_off(site: &Site) -> Result<()> {
     let home = site.home()?;
-    wait_for_words("after 20 s", || skep(home, "volume copies"))?;
+    wait_for_words("after 20 s", || skep(home, "volume replication"))?;
     let (kept, _, standby) = wait_for_standby(site, home)?;
     home.stop_agent(Signal::SIGKILL)?;
     home.cut_behind()?;
@@ -139,7 +142,7 @@ fn cut_off(site: &Site) -> Result<()> {
 fn woken(site: &Site) -> Result<()> {
     let home = site.home()?;
     label(home, "--label-add=skep.volume.failover=20s")?;
-    wait_for_words("after 20 s", || skep(home, "volume copies"))?;
+    wait_for_words("after 20 s", || skep(home, "volume replication"))?;
     let (kept, _, standby) = wait_for_standby(site, home)?;
     let (task, mut confirmed) = (site.task()?, Vec::new());
     let pid = home
@@ -183,7 +186,7 @@ fn woken(site: &Site) -> Result<()> {
         .ok()?;
     ensure!(
         count.parse::<u64>()? >= confirmed[3],
-        "{count} of {confirmed:?} commits were kept aside"
+        "{count} of {confirmed:?} commits were retained"
     );
     came_back(site, home, standby)?;
     label(standby, "--label-rm=skep.volume.failover")
@@ -259,7 +262,7 @@ fn kills(site: &Site, round: usize) -> Result<()> {
             said.lines().last().and_then(|count| count.parse().ok()) >= Some(kept[3]),
             "{said}"
         );
-        println!("{}{}", status(standby)?, skep(standby, "volume copies")?);
+        println!("{}{}", status(standby)?, skep(standby, "volume replication")?);
         println!(
             "{}",
             skep(standby, &format!("volume failover --from {} --yes", home.name()))?

@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(200);
 /// On a loaded machine, the last pass of a backup or a copy can take longer than the default allows.
 const BACKUP_LABELS: [&str; 3] = [
-    "--label=skep.volume.copy-pause=2m",
+    "--label=skep.volume.replication-pause=2m",
     "--label=skep.volume.pause=2m",
     "--label=skep.volume.before=cp /data/counter/lines /data/counter/dump",
 ];

@@ -34,8 +34,8 @@ fn now_s() -> Result<f64> {
 
 /// Waits for a recovery point after `since`. Returns that recovery point and its freeze.
 fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
-    let found = wait::every(PAUSE, "an instant of the copy", PATIENCE, || {
-        let all: Value = serde_json::from_str(&manager.skep(&["volume", "copies", "-o", "json"])?)?;
+    let found = wait::every(PAUSE, "a recovery point of the copy", PATIENCE, || {
+        let all: Value = serde_json::from_str(&manager.skep(&["volume", "replication", "-o", "json"])?)?;
         let number = |key: &str| all["copies"][0]["held"][key].as_f64().unwrap_or(0.0);
         ensure!(number("at") / 1e9 > since, "{all}");
         Ok(Some((number("at") / 1e9, number("pause_ms") / 1e3)))
@@ -55,7 +55,7 @@ fn sent_bytes(source: &Node) -> Result<u64> {
     let found = text
         .split_whitespace()
         .find_map(|word| word.strip_prefix("bytes_sent:")?.parse().ok());
-    found.with_context(|| format!("no connection to the holder: {text}"))
+    found.with_context(|| format!("no connection to the standby node: {text}"))
 }
 
 /// The service `db` runs on `source`, with a folder of `megabytes`.
@@ -67,7 +67,12 @@ pub fn measure(
     every: Duration,
 ) -> Result<Figures> {
     let (without_copy, began) = (load(source, every / 2)?, Instant::now());
-    manager.skep(&["volume", "copies", "--every", &format!("{}s", every.as_secs())])?;
+    manager.skep(&[
+        "volume",
+        "replication",
+        "--every",
+        &format!("{}s", every.as_secs()),
+    ])?;
     let (first, _) = next_recovery_point(manager, 0.0)?;
     let first_copy = began.elapsed().as_secs_f64();
     let (second, _) = next_recovery_point(manager, first)?;

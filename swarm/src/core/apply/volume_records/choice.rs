@@ -129,7 +129,7 @@ fn is_taken(state: &ClusterState, record: &VolumeRecord) -> bool {
 
 pub fn import(state: &mut ClusterState, at: At, c: &ImportVolumes) -> Answer {
     if state.backup_repository.is_none() {
-        return Err(blocked("the swarm has no target for backups"));
+        return Err(blocked("the swarm has no backup repository"));
     }
     let count = state.volumes.len();
     for lost in &c.volumes {
