@@ -101,8 +101,19 @@ pub fn lived(sessions: &[&Session]) -> Result<()> {
         sessions.len(),
         lost[0]
     );
+    let stalled = Vec::from_iter(
+        sessions
+            .iter()
+            .filter(|session| session.longest_gap_ms >= NEVER_MS),
+    );
+    ensure!(
+        stalled.is_empty(),
+        "{} of {} sessions stalled, such as {:?}",
+        stalled.len(),
+        sessions.len(),
+        stalled[0]
+    );
     for session in sessions {
-        ensure!(session.longest_gap_ms < NEVER_MS, "{session:?}");
         ensure!(session.changed == 0, "another task answered: {session:?}");
     }
     Ok(())

@@ -53,8 +53,10 @@ enum Wire {
     Udp(UdpSocket),
 }
 
-/// A datagram that was not answered is followed by the next after this time.
-const REPEAT: Duration = Duration::from_millis(100);
+/// A datagram without a response is retransmitted after this many intervals. If sessions kept their rate, a
+/// server that lacks CPU time would overflow its receive buffer, and always drop the same end of each burst.
+const RETRANSMIT_INTERVALS: u32 = 10;
+const MIN_RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Flow {
     pub number: usize,
@@ -215,7 +217,7 @@ impl Flow {
             None => Ok(()),
         };
         if self.kind == Kind::Udp {
-            self.due = Some(now + REPEAT);
+            self.due = Some(now + MIN_RETRANSMIT_TIMEOUT.max(RETRANSMIT_INTERVALS * self.interval));
         }
         if let Err(error) = result {
             self.end(failure(&error));
