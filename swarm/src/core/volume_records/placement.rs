@@ -36,6 +36,8 @@ impl<'a> DataPlacement<'a> {
         };
         if let Some((record, reason)) = failed_precondition(&group) {
             placement.blocked = Some(candidates::error(&group, record, reason));
+        } else if let Some(record) = group.volumes.iter().find(|record| is_in_transit(state, record)) {
+            placement.blocked = Some(format!("waiting for the failover of {}", record.name));
         } else if placement.is_recorded && !task.preassigned {
             placement.bars.extend(bars(&group, pinned.is_some()));
         }
@@ -47,6 +49,11 @@ impl<'a> DataPlacement<'a> {
             && self.node_id.is_none_or(|pinned| pinned == node_id)
             && self.bars.iter().all(|bar| bar.node_id != node_id)
     }
+}
+
+/// Whether a standby is taking over from a removed node. The volume has no node until that is decided.
+fn is_in_transit(state: &ClusterState, record: &VolumeRecord) -> bool {
+    lookup::is_lost(state, record) && lookup::is_being_replaced(state, record)
 }
 
 /// Why no node may run the group's tasks, and the volume that causes it.

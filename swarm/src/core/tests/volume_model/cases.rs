@@ -80,3 +80,8 @@ fn a_copy_is_not_given_up_while_its_node_reboots() {
         &[PowerOff(1), PowerOff(0), RemoveNode(0), PowerOn(1)],
     );
 }
+
+#[test]
+fn a_task_waits_for_the_failover_from_a_removed_node() {
+    check(false, true, &[Remove(DB), PowerOff(0), RemoveNode(0), Deploy(DB)]);
+}

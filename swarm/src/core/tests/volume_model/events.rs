@@ -317,8 +317,13 @@ impl Model {
     /// Only `docker node rm` and the removal of a volume make data count as lost.
     fn note_losses(&mut self) {
         let members = (0..HOSTS).filter(|host| self.is_member(*host));
-        let on_nodes =
-            members.flat_map(|host| self.hosts[host].disk.values().filter_map(|folder| folder.data));
+        let on_nodes = members.flat_map(|host| {
+            let Host { node_id, disk, .. } = &self.hosts[host];
+            let valid = disk
+                .iter()
+                .filter(|(name, _)| !self.has_moved_away(node_id, name));
+            valid.filter_map(|(_, folder)| folder.data)
+        });
         let state = &self.world.state;
         let copies = state
             .volume_replications
@@ -329,6 +334,16 @@ impl Model {
             .flat_map(Contents::into_values);
         self.oracle
             .note_losses(&Vec::from_iter(on_nodes), &Vec::from_iter(in_copies.flatten()));
+    }
+
+    /// Whether a person has moved the volume or failed it over, so that the node will only retain its data.
+    fn has_moved_away(&self, node_id: &str, name: &String) -> bool {
+        self.world.state.volume_moves.values().any(|of| {
+            of.from == node_id
+                && of.phase() == MovePhase::Moved
+                && !of.source.is_done
+                && of.volumes.contains(name)
+        })
     }
 
     fn remove_node(&mut self, id: &str) -> bool {
