@@ -74,7 +74,7 @@ impl<'a> Users<'a> {
             .filter(|s| !active.contains(s.id.as_str()));
         tasks.extend(idle.filter_map(|service| stand_in(state, service, node_id)));
         let user = |task: Arc<Task>| User {
-            volumes: volumes::of_task(state, &task),
+            volumes: volumes_on(state, &task, node_id),
             task,
         };
         let users = tasks.into_iter().map(user).collect();
@@ -143,6 +143,20 @@ impl<'a> Users<'a> {
             tasks,
         }
     }
+}
+
+/// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
+/// to bring them together.
+fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<String> {
+    let mut names = volumes::of_task(state, task);
+    if !volumes::is_live(task) {
+        for record in lookup::own(state, task) {
+            if record.node_id != node_id && lookup::is_pinned(state, record) {
+                names.remove(&record.name);
+            }
+        }
+    }
+    names
 }
 
 /// A task without an id that stands for a service whose data could be on any node, because it is scaled to 0 or has never run. Its

@@ -92,6 +92,17 @@ impl Model {
         for change in changes {
             self.apply(change);
         }
+        for of in state.volume_moves.values().filter(|of| !of.phase().is_decided()) {
+            if self.world.state.volume_moves[&of.id].phase() == MovePhase::Failed
+                && let Some(point) = &of.recovery_point
+                && let Some(contents) = self.copy_contents(&point.replication_id)
+            {
+                contents
+                    .into_values()
+                    .flatten()
+                    .for_each(|data| self.oracle.revoke(data));
+            }
+        }
         (0..HOSTS).for_each(|host| self.run_host(host));
     }
 

@@ -85,3 +85,10 @@ fn a_copy_is_not_given_up_while_its_node_reboots() {
 fn a_task_waits_for_the_failover_from_a_removed_node() {
     check(false, true, &[Remove(DB), PowerOff(0), RemoveNode(0), Deploy(DB)]);
 }
+
+#[test]
+fn the_advised_move_joins_volumes_from_two_nodes() {
+    let first = [Deploy(DB), Settle, Remove(DB), Move("a", 3), Settle];
+    let second = [Move("a", 0), Settle, Deploy(DB), Settle, Rejoin(3)];
+    assert_eq!(Model::new(true).play(&[first, second].concat()), [""; 0]);
+}

@@ -129,6 +129,14 @@ impl Oracle {
         }
     }
 
+    /// The failover to this data has failed, so the choice no longer holds.
+    pub fn revoke(&mut self, data: Data) {
+        let lineage = self.lineages.entry(data.lineage).or_default();
+        if !lineage.all_saved.contains(&data.version) {
+            lineage.accepted.remove(&Some(data));
+        }
+    }
+
     /// A person has chosen to go on without the data of the slots' volume of that name.
     pub fn give_up(&mut self, users: &[String], name: &str) {
         for lineage in self.of_users(users, name) {
