@@ -98,7 +98,7 @@ impl Rounds {
             }
             (Err(error), Some(_)) => Err(format!("a copy was skipped: {error}")),
             (_, None) => Err(format!(
-                "a copy was skipped, because it needs a freeze of more than {limit:?}. Keep the volume on XFS or btrfs, or allow more with the label {PAUSE}"
+                "a copy was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {PAUSE}. Large files need less time on XFS or btrfs"
             )),
         })
     }

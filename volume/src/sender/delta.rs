@@ -2,9 +2,12 @@
 //! meanwhile, so an unchanged file must cost no more than a check of its time stamps.
 
 use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use nix::time::{ClockId, clock_gettime};
 
 use crate::core::arrange::PARKING_PREFIX;
-use crate::core::entry::Tree;
+use crate::core::entry::{Time, Tree};
 use crate::core::path;
 use crate::core::replica::Replica;
 use crate::error::Error;
@@ -84,10 +87,36 @@ fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTre
     paths
 }
 
+/// Returns a time that separates the ctimes of all earlier writes from those of all later ones. File systems
+/// use the coarse clock, so this waits for its next tick, 10 ms at most. `None` if the clock was set back.
+pub fn barrier() -> Option<Time> {
+    let now = clock_gettime(ClockId::CLOCK_REALTIME).ok()?;
+    for _ in 0..20 {
+        if clock_gettime(ClockId::CLOCK_REALTIME_COARSE).ok()? > now {
+            return Some(Time {
+                seconds: now.tv_sec(),
+                nanos: now.tv_nsec().try_into().ok()?,
+            });
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    None
+}
+
+/// Whether all changes were made before the [`barrier`]. The scan then shows the folder as it was at the
+/// barrier, whatever was written since. Time stamps in whole seconds cannot prove that.
+pub fn is_older(tree: &Tree, barrier: Time) -> bool {
+    tree.values()
+        .all(|entry| entry.stamp.changed.nanos != 0 && entry.stamp.changed <= barrier)
+}
+
 /// Fails if the folder has changed since [`scan`]. `rest` is the replica without the delta. A new or removed
 /// name shows in the stamp of its directory.
-pub fn check_unchanged(folder: &Folder, rest: &Replica, tree: &Tree) -> Result<(), Error> {
-    let unchanged = rest.iter().map(|(path, file)| (path, file.settled.as_ref()));
+pub fn check_unchanged(folder: &Folder, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
+    let unchanged = rest
+        .into_iter()
+        .flat_map(Replica::iter)
+        .map(|(path, file)| (path, file.settled.as_ref()));
     let sent = tree
         .iter()
         .map(|(path, entry)| (path.as_slice(), Some(&entry.stamp)));
@@ -99,5 +128,22 @@ pub fn check_unchanged(folder: &Folder, rest: &Replica, tree: &Tree) -> Result<(
 fn still_written(path: &[u8]) -> Error {
     Error::StillWritten {
         path: path::show(path),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_right_after_the_barrier_is_newer() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = Folder::open(&directory.path().canonicalize().unwrap(), "source").unwrap();
+        let tree = || crate::io::scan::scan(&folder, u64::MAX, || Ok(())).unwrap().0;
+        std::fs::write(directory.path().join("before"), "").unwrap();
+        let time = std::iter::repeat_with(barrier).flatten().next().unwrap();
+        assert!(is_older(&tree(), time));
+        std::fs::write(directory.path().join("after"), "").unwrap();
+        assert!(!is_older(&tree(), time));
     }
 }

@@ -29,6 +29,9 @@ use crate::io::pages::Changes;
 use crate::io::scan;
 use crate::options::Options;
 
+/// With fewer names, a second check of all time stamps is faster than [`delta::barrier`].
+const MIN_NAMES_FOR_BARRIER: usize = 2000;
+
 /// What a pass has done. Sizes are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Pass {
@@ -173,6 +176,9 @@ impl Session {
 
     fn send_delta(&mut self, folder: &Folder, link: &Link, mode: Mode) -> Result<Pass, Error> {
         let memory = self.options.memory;
+        // A move must also notice later writes, because they would be lost.
+        let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
+        let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =
             delta::scan(folder, &self.replica, &self.incomplete, memory, &|| link.check())?;
         self.incomplete = omitted.incomplete;
@@ -188,7 +194,8 @@ impl Session {
         let may_wait = mode == Mode::Frozen && folder.has_reliable_stamps();
         let snapshots = may_wait.then_some(&mut self.snapshots);
         let read = transfer.send(&mut self.delta, &tree, None, snapshots)?;
-        delta::check_unchanged(folder, &self.replica, &tree)?;
+        let needs_rescan = !barrier.is_some_and(|time| delta::is_older(&tree, time));
+        delta::check_unchanged(folder, needs_rescan.then_some(&self.replica), &tree)?;
         Ok(Pass {
             read,
             compared: tree.len(),
