@@ -62,6 +62,12 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
+            // The choice gives up the standby, which may be the only data that is still reachable.
+            if !state.may_run(&choose.node_id) {
+                return Err(format!(
+                    "node {reference} is down: start it first, or choose other data"
+                ));
+            }
         }
         Choice::Backup(_, volumes) if !volumes.contains(&record.name) => {
             return Err(format!("that backup does not have a volume {}", record.name));

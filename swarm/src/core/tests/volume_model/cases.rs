@@ -92,3 +92,14 @@ fn the_advised_move_joins_volumes_from_two_nodes() {
     let second = [Move("a", 0), Settle, Deploy(DB), Settle, Rejoin(3)];
     assert_eq!(Model::new(true).play(&[first, second].concat()), [""; 0]);
 }
+
+#[test]
+fn data_on_a_node_that_is_down_cannot_be_chosen() {
+    let protect = Protect {
+        has_backups: false,
+        has_copies: true,
+    };
+    let failover = [protect, Deploy(DB), Settle, PowerOff(0), Failover(0)];
+    let outage = [Settle, Scale(DB, 2), PowerOff(1), Rejoin(0), PowerOff(0)];
+    assert_eq!(Model::new(true).play(&[failover, outage].concat()), [""; 0]);
+}
