@@ -61,7 +61,7 @@ pub fn of(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     {
         let description = match lookup::rejoined_replica(state, record) {
             Some(rejoined) if rejoined == replica => "the data of the old node",
-            _ if replica.marker.generation > record.generation => "newer data",
+            _ if lookup::is_newer(record, replica) => "newer data",
             _ => "older data",
         };
         add(on_node(&replica.node_id), description, None);
@@ -144,7 +144,7 @@ pub fn remedy(group: &Group, record: &VolumeRecord, reason: Reason, now: Option<
     let state = group.state;
     match reason {
         Reason::Split(other) if !state.may_run(&other.node_id) => command(group, other, now),
-        Reason::Split(other) if state.may_run(&record.node_id) => {
+        Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
             format!("skep volume move {} --from {from} --to {to}", record.name)
         }

@@ -199,11 +199,17 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
+/// Whether the replica is newer than the recorded data. A generation that had no data yet when the state was
+/// saved may have been placed on any node since.
+pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
+    replica.marker.generation >= record.generation + u64::from(record.has_data())
+}
+
 /// The newest generation that a node has from a history that the managers have lost.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
-        .filter(|replica| record.is_unverified && replica.marker.generation > record.generation)
+        .filter(|replica| record.is_unverified && is_newer(record, replica))
         .max_by_key(|replica| replica.marker.generation)
 }
 

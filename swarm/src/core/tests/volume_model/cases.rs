@@ -103,3 +103,21 @@ fn data_on_a_node_that_is_down_cannot_be_chosen() {
     let outage = [Settle, Scale(DB, 2), PowerOff(1), Rejoin(0), PowerOff(0)];
     assert_eq!(Model::new(true).play(&[failover, outage].concat()), [""; 0]);
 }
+
+#[test]
+fn a_restored_swarm_finds_a_generation_that_had_no_node_yet() {
+    let protect = Protect {
+        has_backups: false,
+        has_copies: true,
+    };
+    let outage = [protect, Deploy(DB), Settle, Rejoin(1), PowerOff(0)];
+    let restore = [FollowAdvice(0), SaveSwarm, Settle, RestoreSwarm, PowerOn(0)];
+    assert_eq!(Model::new(true).play(&[outage, restore].concat()), [""; 0]);
+}
+
+#[test]
+fn no_move_is_advised_for_a_volume_that_has_vanished() {
+    let remove = [Deploy(DB), Settle, Remove(DB), Settle];
+    let split = [Move("b", 2), Settle, Prune(2), Deploy(DB)];
+    assert_eq!(Model::new(true).play(&[remove, split].concat()), [""; 0]);
+}
