@@ -21,7 +21,6 @@ use skep_swarm::model::{LeaseItem, ReportLease};
 use tokio::process::Child;
 
 use crate::common::{Common, View};
-use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::blocking::in_place;
 use crate::moves::error::VolumeError;
@@ -156,13 +155,8 @@ async fn report(view: &View, files: &Files, now: &Desired) -> Result<(), VolumeE
                 silence: 0,
                 is_expiring,
             };
-            send_report(view, report).await?;
+            witnessing::send_report(view, report).await?;
         }
     }
     Ok(())
-}
-
-async fn send_report(view: &View, report: ReportLease) -> Result<(), VolumeError> {
-    let result = view.client.report_lease(report).await;
-    result.map_err(|error| VolumeError::transient(chain(&error)))
 }

@@ -70,7 +70,7 @@ async fn serve(view: &View, votes: &Votes) -> anyhow::Result<()> {
         view.writes
             .track_future(blocking(move || Ok(write(&path, &epochs)?)))
     };
-    let report = |report| super::send_report(view, report);
+    let report = |report| send_report(view, report);
     tokio::select! {
         failed = serve_requests(view, &socket, &witness, start) => Ok(failed?),
         () = vote(view.desired.subscribe(), stored, &witness, start, store, report) => Ok(()),
@@ -175,6 +175,11 @@ async fn vote<S, R>(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+pub async fn send_report(view: &View, report: ReportLease) -> Result<(), VolumeError> {
+    let result = view.client.report_lease(report).await;
+    result.map_err(|error| VolumeError::transient(chain(&error)))
 }
 
 #[cfg(test)]
