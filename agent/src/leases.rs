@@ -3,6 +3,7 @@
 //!
 //! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and freezes the tasks when one runs out.
 //!   The watchdog is a process of its own, so it also works while the agent is down. `config.rs` has the two files between them.
+//!   `supervisor.rs` configures and restarts the watchdog.
 //! - For the volumes of other nodes, the agent is a witness (`witnessing.rs`).
 
 mod config;

@@ -9,6 +9,7 @@
 //!   the next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
 //!
 //! Of a large file on ext4, a pass reads only the parts that the kernel has reported (`tracking.rs`).
+//! While the programs are stopped or frozen, a pass lists only the directories that have changed (`delta.rs`).
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

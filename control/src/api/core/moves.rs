@@ -85,7 +85,8 @@ pub fn failed_precondition(users: &Users, inventory: &Inventory, volume: &str) -
     }
 }
 
-/// What `--from` moves: the volumes that tasks use, and all other named volumes with data, except for retained data.
+/// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
+/// Retained data is left out.
 pub fn everything(users: &Users, inventory: &Inventory) -> Vec<String> {
     let held = inventory.volumes.iter();
     let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_retained);

@@ -19,7 +19,7 @@ const CAPABILITIES: [(u32, &str, &str); 2] = [
 /// Checks that this process and kernel can run the data plane.
 ///
 /// # Errors
-/// One message for the user for each unmet requirement.
+/// Returns a user-facing message for each unmet requirement.
 pub fn check_kernel() -> Result<(), Vec<String>> {
     let mut missing = Vec::new();
     match uname().map(|u| u.release().to_string_lossy().into_owned()) {

@@ -29,8 +29,8 @@ const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
 /// The maps through which the programs read the previous layout's tables, each with the name of that table's
 /// pin.
 const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
-/// The same for the half-open tables, in the order of [`HALF_OPEN`]. `HALF_OPEN_BUSY` has no such map, so its
-/// flows are found only after they are copied.
+/// The maps for the previous layout's half-open tables, in the order of [`HALF_OPEN`]. `HALF_OPEN_BUSY` has
+/// no such map, so its flows are found only after they are copied.
 const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
