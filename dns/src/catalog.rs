@@ -18,7 +18,7 @@ use hickory_server::net::xfer::Protocol;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::{Catalog, MessageResponse, ZoneHandler};
 use parking_lot::Mutex;
-use skep_plumbing::chain;
+use skep_common::chain;
 use tracing::warn;
 
 use self::zone::Zone;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hickory_proto::op::ResponseCode;
-use skep_plumbing::chain;
-use skep_share::Place;
+use skep_common::chain;
+use skep_common::limiter::Place;
 use tokio::sync::watch;
 use tracing::debug;
 

@@ -305,7 +305,7 @@ pub fn agent_binary() -> Result<PathBuf> {
     let path = std::env::var_os("SKEP_BINARY").map_or_else(|| target_dir().join("debug/skep"), PathBuf::from);
     if !path.exists() {
         bail!(
-            "{} is missing: run `cargo build -p skep-agent` or `cargo xtask test cluster`",
+            "{} is missing: run `cargo build -p skep` or `cargo xtask test cluster`",
             path.display()
         );
     }

@@ -251,7 +251,7 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     if let Some(time) = source.time {
         cargo.env("SOURCE_DATE_EPOCH", time.to_string());
     }
-    cargo.args(["deb", "--package", "skep-agent", "--no-build", "--locked"]);
+    cargo.args(["deb", "--package", "skep", "--no-build", "--locked"]);
     if !architecture.is_native() {
         cargo.args(["--target", &architecture.rust()]);
         // dpkg-shlibdeps looks there. The programs of this machine skip libraries of another architecture.

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use skep_share::Source;
+use skep_common::limiter::Source;
 
 /// Questions of a client in a second. Resolvers that keep answers ask far less.
 const RATE: u64 = 500;

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_plumbing::{accept, chain};
-use skep_share::{Limits, Place, Places};
+use skep_common::limiter::{Limits, Place, Places};
+use skep_common::{accept, chain};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

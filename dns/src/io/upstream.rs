@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use parking_lot::{Mutex, MutexGuard};
-use skep_share::{Limits, Place, Places};
+use skep_common::limiter::{Limits, Place, Places};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};

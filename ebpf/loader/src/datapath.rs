@@ -22,24 +22,22 @@ use std::sync::Arc;
 use aya::Ebpf;
 pub use foreign::ForeignPackets;
 pub use liveness::Liveness;
+use skep_common::{FileError, chain};
 use skep_ebpf_common::{Config, DropReason, LAYOUT};
-use skep_plumbing::{FileError, chain};
 
 use crate::core::contents::{Contents, contents};
 use crate::core::slots::Written;
 use crate::core::sockets::local_addresses;
-use crate::io::attach;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
-use crate::io::bpffs;
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
 use crate::io::flows::ESTABLISHED;
-use crate::io::kernel;
 use crate::io::maps::{self, Maps};
 use crate::io::object::{self, OBJECT, ObjectError, Program, Source};
 use crate::io::raw_map::RawMapError;
 use crate::io::table::MapsError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
+use crate::io::{attach, bpffs, kernel};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 pub use flows::FlowTables;

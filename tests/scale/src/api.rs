@@ -11,7 +11,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use skep_control::Clock;
+use skep_manager::Clock;
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::nodes::ASKED_AT;
@@ -39,7 +39,7 @@ impl Api {
             body.to_string()
         };
         let stream = UnixStream::connect(&self.0).await?;
-        let answer = skep_plumbing::http::speak(stream, request.body(body)?).await?;
+        let answer = skep_common::http::speak(stream, request.body(body)?).await?;
         let status = answer.status();
         let body = answer.collect().await?.to_bytes();
         ensure!(
@@ -111,7 +111,7 @@ pub fn serve_engine(folder: &Path) -> Result<()> {
     };
     tokio::spawn(async move {
         loop {
-            let stream = TokioIo::new(skep_plumbing::next_connection(&listener).await);
+            let stream = TokioIo::new(skep_common::next_connection(&listener).await);
             tokio::spawn(http1::Builder::new().serve_connection(stream, service_fn(answer)));
         }
     });

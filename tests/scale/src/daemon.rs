@@ -6,9 +6,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
-use skep_control::*;
-use skep_swarm::core::sockets::Sockets;
-use skep_swarm::model::{Flow, Items};
+use skep_api::*;
+use skep_manager::*;
+use skep_model::restore::{ReconnectRequest, RestoreRequest};
+use skep_model::{Flow, Items};
+use skep_orchestrator::sockets::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 

@@ -32,7 +32,7 @@ fn main() -> Result<()> {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     // The managers' own warnings, without those of openraft about the leader that the run kills.
-    log.with_env_filter("off,skep_control=warn").init();
+    log.with_env_filter("off,skep_api=warn,skep_manager=warn").init();
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
     let argument = std::env::args().nth(1);

@@ -10,9 +10,9 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use skep_control::*;
-use skep_swarm::core::level;
-use skep_swarm::model::*;
+use skep_manager::*;
+use skep_model::*;
+use skep_orchestrator::level;
 use tokio::sync::watch;
 
 use crate::child::Parent;

@@ -1,7 +1,7 @@
 //! A disk in memory for the real storage code. The disk keeps an image of itself after each step, so a test can crash it at every
 //! write boundary. A step is one system call that changes something: a write, an fsync, a rename and so on. Steps can be made to fail.
 //!
-//! `skep_plumbing::disk` uses this disk for paths below [`SimDisk::root`]. These paths begin with `/dev/null/`, so code that bypasses
+//! `skep_common::disk` uses this disk for paths below [`SimDisk::root`]. These paths begin with `/dev/null/`, so code that bypasses
 //! the simulation fails.
 
 mod file;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use skep_plumbing::disk::{Disk, simulate};
+use skep_common::disk::{Disk, simulate};
 
 use crate::bug::Bug;
 use image::{Image, Inode};

@@ -95,7 +95,7 @@ impl Totals {
     }
 
     fn read(file: &Path) -> Totals {
-        let text = skep_plumbing::if_found(std::fs::read_to_string(file)).expect("read the totals");
+        let text = skep_common::if_found(std::fs::read_to_string(file)).expect("read the totals");
         text.map_or_else(Totals::default, |text| {
             Totals::parse(&text).unwrap_or_else(|| panic!("{} is damaged: remove it", file.display()))
         })
@@ -111,8 +111,7 @@ impl Totals {
     }
 
     fn write(self, file: &Path) {
-        skep_plumbing::disk::replace_unsynced(file, format!("{self}\n").as_bytes())
-            .expect("write the totals");
+        skep_common::disk::replace_unsynced(file, format!("{self}\n").as_bytes()).expect("write the totals");
     }
 }
 

@@ -10,12 +10,13 @@ mod stage;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
-use skep_agent::certificates::core::certificate::{join, read};
-use skep_agent::certificates::core::names::{from_title, title};
-use skep_agent::certificates::core::shown::Row;
-use skep_agent::certificates::core::stock::{ACME, IMPORTED};
-use skep_swarm::core::gateway::CERTIFICATE;
-use skep_swarm::core::state::ClusterState;
+use skep_acme::core::certificate::{join, read};
+use skep_acme::core::names::{from_title, title};
+use skep_acme::core::shown::Row;
+use skep_acme::core::stock::{ACME, IMPORTED};
+use skep_orchestrator::gateway::CERTIFICATE;
+use skep_orchestrator::state::ClusterState;
+
 use stage::Stage;
 
 const HTTPS: &str = "traefik.http.routers.web.tls";

@@ -11,9 +11,9 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
-use skep_agent::certificates::core::settings::Server;
-use skep_agent::certificates::io::acme::Acme;
-use skep_control::Clock;
+use skep_acme::core::settings::Server;
+use skep_acme::io::acme::Acme;
+use skep_manager::Clock;
 
 const ANSWER: &str = r#"{
   "suggestedWindow": {"start": "2025-01-02T04:00:00Z", "end": "2025-01-03T04:00:00Z"},

@@ -6,17 +6,17 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_agent::certificates::core::shown::{Row, certificates};
-use skep_agent::certificates::run;
-use skep_agent::core::desired::Desired;
-use skep_control::{
+use skep_acme::core::shown::{Row, certificates};
+use skep_acme::run;
+use skep_manager::{
     Clock, Credentials, Hello, InitParams, Manager, NodeMessage, RunningManager, SessionConfig, SessionEvent,
     init, session,
 };
-use skep_swarm::core::gateway::IMAGE;
-use skep_swarm::core::level;
-use skep_swarm::core::state::ClusterState;
-use skep_swarm::model::*;
+use skep_model::desired::Desired;
+use skep_model::*;
+use skep_orchestrator::gateway::IMAGE;
+use skep_orchestrator::level;
+use skep_orchestrator::state::ClusterState;
 use skep_tests::AcmeServer;
 use skep_tests::acme::Place;
 use tokio::sync::watch;

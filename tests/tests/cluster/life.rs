@@ -225,7 +225,7 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
 /// Sends an init or a leave, and disconnects as soon as the state directory shows that the agent has begun it.
 fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
     let state = PathBuf::from(format!("/proc/{}/root/var/lib/skep", node.agent()?.pid));
-    let files = || [skep_control::state_dir::MARK, "node.json"].map(|name| state.join(name).exists());
+    let files = || [skep_manager::state_dir::MARK, "node.json"].map(|name| state.join(name).exists());
     let before = files();
     let host = node.docker_host();
     let socket = host.strip_prefix("unix://").context("no Unix socket")?;

@@ -9,17 +9,16 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use skep_agent::cli::{Cli, Command};
-use skep_agent::gateway::GatewayFiles;
-use skep_agent::io::docker::Engine;
-use skep_agent::network::io::nft;
-use skep_agent::network::{self, Feed, Network, NetworkConfig};
-use skep_control::Identity;
-use skep_swarm::model::{
+use skep_docker::engine::Engine;
+use skep_docker::gateway_files::GatewayFiles;
+use skep_manager::Identity;
+use skep_model::{
     AttachmentItem, EndpointItem, IngressAddressItem, IpamConfig, Items, NetworkAttachment, NetworkItem,
     PeerItem, PortConfig, Protocol, PublishedItem, PublishedTask, Role, RowsSpec, ServiceItem, SwarmItem,
     TunnelKey,
 };
+use skep_network::io::nft;
+use skep_network::{Feed, Network, NetworkConfig};
 use tokio::sync::watch;
 
 /// `alone INDEX ADDRESS ITEM...`: the items are what the node knows from before.
@@ -40,16 +39,24 @@ pub fn run(arguments: &[String]) -> Result<()> {
 
 /// `skep tunnel`: what the network starts is the program that it is in itself.
 pub fn tunnel() -> Result<()> {
+    #[derive(Parser)]
+    enum Command {
+        Tunnel {
+            #[arg(long)]
+            address: std::net::IpAddr,
+            #[arg(long)]
+            control: PathBuf,
+            #[command(flatten)]
+            _log: skep_host::logging::Log,
+        },
+    }
     let Command::Tunnel {
         address,
         control: socket,
         ..
-    } = Cli::parse().command
-    else {
-        bail!("tunnel --address ADDRESS --socket PATH")
-    };
+    } = Command::parse();
     let runtime = tokio::runtime::Runtime::new()?;
-    Ok(runtime.block_on(skep_tunnel::process::run(address, &socket))?)
+    Ok(runtime.block_on(skep_wireguard::process::run(address, &socket))?)
 }
 
 /// Only DNS over TLS for clients outside shows a certificate.
@@ -68,7 +75,7 @@ fn nobody() -> Identity {
 
 async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()> {
     let [state_dir, run_dir, plugins] = ["/var/lib/skep", "/run/skep", "/run/docker/plugins"].map(Path::new);
-    let driver = network::serve_driver(state_dir, run_dir, plugins).await?;
+    let driver = skep_network::serve_driver(state_dir, run_dir, plugins).await?;
     let config = NetworkConfig {
         state_dir: PathBuf::from("/var/lib/skep"),
         run_dir: PathBuf::from("/run"),
@@ -79,7 +86,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
         self_index,
         is_new: true,
         data_path_port: 4789,
-        hook: skep_agent::options::Attach::Auto.hook(),
+        hook: skep_host::options::Attach::Auto.hook(),
         memory: 0,
         ingress_hook: Some(PathBuf::from(super::ingress::HOOK)),
         identity: watch::Sender::new(nobody()).subscribe(),
@@ -92,7 +99,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
         items: Arc::new(items.clone()),
         ..Feed::default()
     });
-    let network = network::start(config, driver, desired).await?;
+    let network = skep_network::start(config, driver, desired).await?;
     let (lines_sender, mut lines) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {

@@ -446,7 +446,7 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
 /// On a busy host, Docker may unmount a container's namespace while the agent removes the DNS rules from it. An empty file stays.
 fn a_container_that_has_ended_needs_no_names(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
-    let released = skep_agent::network::io::sandbox::release_names(unmounted.path());
+    let released = skep_network::io::sandbox::release_names(unmounted.path());
     Ok(tokio::runtime::Runtime::new()?.block_on(released)?)
 }
 

@@ -9,7 +9,7 @@ import { dies, large, load, swarm, task } from "./swarm.mjs";
 
 const require = createRequire(import.meta.url);
 const AXE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-const FILES = fileURLToPath(new URL("../../../ui/pages/", import.meta.url));
+const FILES = fileURLToPath(new URL("../../../agent/dashboard/pages/", import.meta.url));
 /** All files together, in bytes. */
 const MOST = 300_000;
 

@@ -6,7 +6,7 @@ import { readFile } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import { AT, SHOP_TRAFFIC, load, shop } from "./swarm.mjs";
 
-const FILES = fileURLToPath(new URL("../../../ui/pages/", import.meta.url));
+const FILES = fileURLToPath(new URL("../../../agent/dashboard/pages/", import.meta.url));
 const KINDS = { html: "text/html; charset=utf-8", css: "text/css", js: "text/javascript", svg: "image/svg+xml" };
 const POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";

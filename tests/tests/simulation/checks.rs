@@ -8,11 +8,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skep_agent::daemon::Daemon;
-use skep_control::{NodeDaemon, Sight, Witness};
+use skep_api::NodeDaemon;
+use skep_manager::{Sight, Witness};
+use skep_model::Items;
+use skep_node::daemon::Daemon;
+use skep_orchestrator::state::ClusterState;
 use skep_sim::scheduler::Process;
-use skep_swarm::core::state::ClusterState;
-use skep_swarm::model::Items;
 
 use crate::kernel::{self, HostId};
 use states::States;

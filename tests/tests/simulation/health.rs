@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_swarm::core::state::{ClusterState, is_wanted, mode_of, replicas_of};
-use skep_swarm::model::{NodeState, TaskState};
+use skep_model::{NodeState, TaskState};
+use skep_orchestrator::state::{ClusterState, is_wanted, mode_of, replicas_of};
 use tokio::time::sleep;
 
 use crate::checks;

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use skep_agent::common::Common;
-use skep_agent::daemon::{Daemon, resume};
-use skep_agent::gateway::GatewayFiles;
-use skep_agent::io::task_files::TaskFiles;
-use skep_agent::network::Driver;
-use skep_control::{Clock, Membership, NodeDaemon};
+use skep_api::{Membership, NodeDaemon};
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::TaskFiles;
+use skep_manager::Clock;
+use skep_network::Driver;
+use skep_node::common::Common;
+use skep_node::daemon::{Daemon, resume};
 use skep_sim::Chance;
 use skep_sim::scheduler::Process;
 use tokio::net::UnixListener;
@@ -210,7 +211,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         hook: skep_ebpf_loader::Hook::Clsact,
         memory: 1 << 32,
         socket,
-        engine: skep_agent::io::docker::Engine::new(engine_socket.clone()),
+        engine: skep_docker::engine::Engine::new(engine_socket.clone()),
         data_root: Arc::default(),
         visits,
         gateway: GatewayFiles::new(&state_dir, &run_dir),
@@ -226,7 +227,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
     });
     handles.daemon.get_or_init(|| daemon.clone());
     let (listener, relay, terminate) = (listener.unwrap(), relay.unwrap(), handles.terminate.clone());
-    let api = skep_control::serve(
+    let api = skep_api::serve(
         listener,
         relay,
         daemon.clone(),

@@ -18,8 +18,8 @@ mod services;
 mod story;
 mod world;
 
+use skep_orchestrator::planted::Bug;
 use skep_sim_kernel as kernel;
-use skep_swarm::planted::Bug;
 
 use runner::{BUGS, Outcome, run};
 use story::Length;

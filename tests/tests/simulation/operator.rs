@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skep_control::Membership;
-use skep_swarm::core::level::TEST_ONLY;
+use skep_api::Membership;
+use skep_orchestrator::level::TEST_ONLY;
 use tokio::time::sleep;
 
 use crate::checks;

@@ -11,13 +11,13 @@ use nix::sched::{CloneFlags, CpuSet, sched_getcpu, sched_setaffinity, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
+use skep_orchestrator::planted::{Bug, plant};
 use skep_sim::Chance;
-use skep_swarm::planted::{Bug, plant};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-use crate::story::Length;
-use crate::{checks, host, kernel, story};
+use crate::story::{self, Length};
+use crate::{checks, host, kernel};
 
 const SEED: &str = "SKEP_SIMULATED_SEED";
 /// Is set for [`Length::Short`].
@@ -159,7 +159,7 @@ pub fn simulate() {
     rustls::crypto::ring::default_provider()
         .install_default()
         .unwrap();
-    skep_control::observe(checks::watch);
+    skep_manager::observe(checks::watch);
     kernel::begin(Chance::new(chance.number()));
     // A new thread has taken no random numbers before the simulation.
     let story = std::thread::spawn(move || {

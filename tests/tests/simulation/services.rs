@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skep_swarm::core::state::ClusterState;
+use skep_orchestrator::state::ClusterState;
 use tokio::time::sleep;
 
 use crate::engine::BROKEN;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_orchestrator::planted::{Bug, is_planted};
 use skep_sim::Chance;
-use skep_swarm::planted::{Bug, is_planted};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;

@@ -7,8 +7,8 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use parking_lot::Mutex;
 use serde_json::Value;
+use skep_orchestrator::level::NEWEST;
 use skep_sim::Chance;
-use skep_swarm::core::level::NEWEST;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -126,7 +126,7 @@ impl World {
                 .header("Content-Type", "application/json")
                 .body(body)
                 .unwrap();
-            let answer = skep_plumbing::http::speak(stream, request).await.ok()?;
+            let answer = skep_common::http::speak(stream, request).await.ok()?;
             Some((
                 answer.status(),
                 to_bytes(Body::new(answer.into_body()), usize::MAX).await.ok()?,

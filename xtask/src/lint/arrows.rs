@@ -1,5 +1,5 @@
-//! Checks that crates depend on each other only as the table in ARCHITECTURE.md allows. To allow a new dependency, edit that table and
-//! this file.
+//! Checks the direction of the dependencies between crates. Each crate belongs to a layer, and may depend only on crates of lower
+//! layers. ARCHITECTURE.md draws the layers.
 
 use std::time::Duration;
 
@@ -9,42 +9,30 @@ use skep_tests::command;
 
 use crate::step;
 
-/// Each crate of the product and the crates it may depend on. Development crates may know all.
-const ARROWS: &[(&str, &[&str])] = &[
-    (
-        "skep-agent",
-        &[
-            "skep-control",
-            "skep-dns",
-            "skep-ebpf-loader",
-            "skep-ebpf-common",
-            "skep-ingress",
-            "skep-migrate",
-            "skep-plumbing",
-            "skep-probe",
-            "skep-share",
-            "skep-swarm",
-            "skep-tunnel",
-            "skep-ui",
-            "skep-volume",
-        ],
-    ),
-    ("skep-control", &["skep-plumbing", "skep-share", "skep-swarm"]),
-    ("skep-dns", &["skep-plumbing", "skep-share"]),
-    ("skep-ingress", &["skep-plumbing", "skep-share"]),
-    ("skep-migrate", &["skep-swarm"]),
-    ("skep-plumbing", &[]),
-    ("skep-probe", &["skep-ebpf-common", "skep-plumbing"]),
-    ("skep-share", &[]),
-    ("skep-swarm", &[]),
-    ("skep-tunnel", &["skep-plumbing"]),
-    ("skep-ui", &["skep-plumbing", "skep-share"]),
-    ("skep-volume", &["skep-plumbing"]),
-    ("skep-ebpf-loader", &["skep-ebpf-common", "skep-plumbing"]),
-    ("skep-ebpf-programs", &["skep-ebpf-common"]),
-    ("skep-ebpf-common", &[]),
+/// The crates of the product, from the lowest layer to the highest.
+const LAYERS: &[&[&str]] = &[
+    &["skep-common", "skep-ebpf-common", "skep-model"],
+    &[
+        "skep-dns",
+        "skep-ebpf-loader",
+        "skep-ebpf-programs",
+        "skep-failover",
+        "skep-gateway",
+        "skep-orchestrator",
+        "skep-storage",
+        "skep-wireguard",
+    ],
+    &["skep-host", "skep-manager"],
+    &["skep-acme", "skep-api", "skep-client", "skep-docker"],
+    &["skep-dashboard", "skep-network", "skep-volume"],
+    &["skep-doctor", "skep-migrate", "skep-monitoring"],
+    &["skep-node"],
+    &["skep"],
 ];
+
+/// Crates for tests and tools. They may depend on any crate, and no crate of the product may depend on them.
 const DEVELOPMENT: &[&str] = &[
+    "skep-fake-swarm",
     "skep-fuzz",
     "skep-scale",
     "skep-sim",
@@ -61,11 +49,16 @@ pub fn run() -> Result<()> {
     let wrong = wrong_arrows(&serde_json::from_str(&text)?)?;
     if !wrong.is_empty() {
         bail!(
-            "arrows that the table in ARCHITECTURE.md does not have:\n  {}",
+            "a crate may depend only on crates of lower layers (see LAYERS in {}):\n  {}",
+            file!(),
             wrong.join("\n  ")
         );
     }
     Ok(())
+}
+
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&name))
 }
 
 fn wrong_arrows(metadata: &Value) -> Result<Vec<String>> {
@@ -78,15 +71,15 @@ fn wrong_arrows(metadata: &Value) -> Result<Vec<String>> {
         if DEVELOPMENT.contains(&name) {
             continue;
         }
-        let Some((_, allowed)) = ARROWS.iter().find(|(from, _)| *from == name) else {
+        let Some(own) = layer(name) else {
             wrong.push(format!("{name} is not in the table"));
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let to = dependency["name"].as_str().unwrap_or_default();
             // Tests may look across.
-            let ours = to.starts_with("skep-") && dependency["kind"] != "dev";
-            if ours && !allowed.contains(&to) {
+            let ours = to.starts_with("skep") && dependency["kind"] != "dev";
+            if ours && layer(to).is_none_or(|other| other >= own) {
                 wrong.push(format!("{name} -> {to}"));
             }
         }
@@ -102,15 +95,15 @@ mod tests {
     #[test]
     fn only_an_arrow_of_the_table_passes() {
         let metadata = json!({"packages": [
-            {"name": "skep-agent", "dependencies": [{"name": "skep-dns", "kind": null}, {"name": "tokio", "kind": null}]},
+            {"name": "skep-node", "dependencies": [{"name": "skep-dns", "kind": null}, {"name": "tokio", "kind": null}]},
             {"name": "skep-dns", "dependencies": [
-                {"name": "skep-control", "kind": null}, {"name": "skep-tests", "kind": "dev"}]},
+                {"name": "skep-manager", "kind": null}, {"name": "skep-tests", "kind": "dev"}]},
             {"name": "skep-new", "dependencies": []},
         ]});
         let wrong = wrong_arrows(&metadata).unwrap();
         assert_eq!(
             wrong,
-            ["skep-dns -> skep-control", "skep-new is not in the table"]
+            ["skep-dns -> skep-manager", "skep-new is not in the table"]
         );
     }
 }

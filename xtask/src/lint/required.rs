@@ -7,15 +7,14 @@ use super::modules::{self, Read};
 
 /// The first file of a crate, and the packages that this crate must use.
 const REQUIRED: &[(&str, &[&str])] = &[
-    (
-        "agent/src/lib.rs",
-        &["tokio", "bollard", "rtnetlink", "netlink-packet-route"],
-    ),
-    ("control/src/lib.rs", &["openraft"]),
+    ("agent/node/src/lib.rs", &["tokio"]),
+    ("agent/docker/src/lib.rs", &["bollard"]),
+    ("agent/network/src/lib.rs", &["rtnetlink", "netlink-packet-route"]),
+    ("control/manager/src/lib.rs", &["openraft"]),
     ("dns/src/lib.rs", &["hickory-server"]),
     ("ebpf/loader/src/lib.rs", &["aya"]),
-    ("ingress/src/lib.rs", &["pingora-core", "pingora-proxy"]),
-    ("tunnel/src/lib.rs", &["wireguard-control"]),
+    ("ingress/gateway/src/lib.rs", &["pingora-core", "pingora-proxy"]),
+    ("agent/wireguard/src/lib.rs", &["wireguard-control"]),
     // aya-log has two halves. The eBPF programs write the log, and `cargo xtask demo --trace` reads it.
     ("ebpf/programs/src/bin/datapath/main.rs", &["aya-log-ebpf"]),
     ("xtask/src/main.rs", &["aya-log"]),

@@ -24,6 +24,9 @@ const IMPURE: &[&str] = &[
     "UnixDatagram",
 ];
 
+/// The crates that are pure as a whole, like a `core/` folder.
+const PURE_CRATES: &[&str] = &["control/model/src/", "control/orchestrator/src/"];
+
 /// What no source may hold, and why.
 const NOWHERE: &[(&str, &str)] = &[
     ("#[allow(", "use #[expect(.., reason = \"..\")]"),
@@ -41,8 +44,8 @@ const THIS: &str = "xtask/src/lint/tidy.rs";
 /// Files outside `ebpf/` that may be unsafe. Each makes a call that no crate offers otherwise, or replaces functions of the C library
 /// for the simulation.
 const UNSAFE: &[&str] = &[
-    "agent/src/network/io/readable.rs",
-    "probe/src/io/priority.rs",
+    "agent/network/src/io/readable.rs",
+    "ingress/failover/src/io/priority.rs",
     "tests/fuzz/src/coverage.rs",
     "tests/fuzz/src/memory.rs",
     "tests/sim-kernel/src/lib.rs",
@@ -50,7 +53,7 @@ const UNSAFE: &[&str] = &[
     "tests/sim-kernel/src/sockets.rs",
     "tests/sim-kernel/src/threads.rs",
     "tests/tests/simulation/runner.rs",
-    "tunnel/src/io/tun.rs",
+    "agent/wireguard/src/io/tun.rs",
 ];
 
 /// Folders of a developer's own machine.
@@ -136,9 +139,10 @@ fn check_source(file: &str, text: &str) -> Vec<String> {
 }
 
 fn is_core(file: &str) -> bool {
-    Path::new(file)
-        .parent()
-        .is_some_and(|folder| folder.components().any(|part| part.as_os_str() == "core"))
+    PURE_CRATES.iter().any(|dir| file.starts_with(dir))
+        || Path::new(file)
+            .parent()
+            .is_some_and(|folder| folder.components().any(|part| part.as_os_str() == "core"))
 }
 
 /// `word` in `line`, not as the end of a longer name.
@@ -155,12 +159,13 @@ mod tests {
     #[test]
     fn a_core_folder_must_be_pure() {
         let text = "//! Pure.\n// Instant in a comment is fine\nuse std::time::Instant;\nlet brand::x = 1;\n";
-        let wrong = check_source("swarm/src/core/plan.rs", text);
+        let wrong = check_source("agent/node/src/core/plan.rs", text);
         assert_eq!(
             wrong,
-            ["swarm/src/core/plan.rs:3: Instant in a core/ folder, which is pure"]
+            ["agent/node/src/core/plan.rs:3: Instant in a core/ folder, which is pure"]
         );
-        assert!(check_source("control/src/io/plan.rs", text).is_empty());
+        assert!(check_source("agent/node/src/io/plan.rs", text).is_empty());
+        assert_eq!(check_source("control/orchestrator/src/plan.rs", text).len(), 1);
     }
 
     #[test]

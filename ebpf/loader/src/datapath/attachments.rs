@@ -11,15 +11,14 @@
 
 use std::collections::BTreeSet;
 
-use skep_plumbing::chain;
+use skep_common::chain;
 
 use super::previous::PreviousLayout;
 use super::{Datapath, DatapathError};
 use crate::core::uplinks::uplinks;
-use crate::io::attach;
 use crate::io::attach_point::AttachPoint;
-use crate::io::object::Program;
-use crate::io::{flows, object};
+use crate::io::object::{self, Program};
+use crate::io::{attach, flows};
 use crate::tables::{SyncReport, Tables};
 
 impl Datapath {

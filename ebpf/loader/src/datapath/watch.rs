@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 
 use aya::Ebpf;
 use aya::maps::{Array, Map, MapData, MapError, ProgramArray, RingBuf};
+use skep_common::chain;
 use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
-use skep_plumbing::chain;
 
 use super::{Datapath, DatapathError};
 use crate::io::object;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use aya::pin::PinError;
 use aya::programs::ProgramError;
 use aya::programs::links::LinkError;
-use skep_plumbing::{FileError, chain};
+use skep_common::{FileError, chain};
 
 use crate::io::device::DeviceError;
 use crate::io::object::{ObjectError, Program};

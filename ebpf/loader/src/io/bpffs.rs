@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
-use skep_plumbing::{FileContext, FileError, or_empty};
+use skep_common::{FileContext, FileError, or_empty};
 
 /// Creates `directory`, and mounts a bpffs on it unless it is already inside one.
 pub fn prepare(directory: &Path) -> Result<(), FileError> {

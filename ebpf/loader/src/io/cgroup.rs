@@ -12,11 +12,9 @@ use aya::Ebpf;
 use aya::pin::PinError;
 use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType as Call, ProgramError};
-use skep_plumbing::{FileContext, FileError, chain};
+use skep_common::{FileContext, FileError, chain};
 
-use crate::io::bpffs;
-use crate::io::link;
-use crate::io::program_cache;
+use crate::io::{bpffs, link, program_cache};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {

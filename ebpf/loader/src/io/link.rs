@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use aya::programs::ProgramFd;
-use skep_plumbing::{FileContext, FileError};
+use skep_common::{FileContext, FileError};
 
 /// Numbers of `enum bpf_cmd` (linux/bpf.h).
 const BPF_OBJ_GET: libc::c_int = 7;

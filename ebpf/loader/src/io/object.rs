@@ -10,8 +10,8 @@ use aya::maps::{MapData, MapError, ProgramArray};
 use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
+use skep_common::{FileError, chain};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
-use skep_plumbing::{FileError, chain};
 
 use crate::core::linkage::without_global_contexts;
 use crate::core::sizes::{half_open_flows, max_routes, samples};

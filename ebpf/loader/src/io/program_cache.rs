@@ -12,7 +12,7 @@ use aya::maps::{MapData, MapError, MapInfo};
 use aya::pin::PinError;
 use aya::programs::{ProgramError, ProgramInfo};
 use ring::digest::{Context, SHA256};
-use skep_plumbing::{FileError, chain};
+use skep_common::{FileError, chain};
 
 use crate::io::bpffs;
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use aya::Pod;
 use aya::maps::{MapData, MapError, MapInfo};
-use skep_plumbing::chain;
+use skep_common::chain;
 
 /// Commands of bpf(2) (linux/bpf.h).
 const LOOKUP: c_int = 1;

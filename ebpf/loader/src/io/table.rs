@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use aya::maps::{HashMap, Map, MapData, MapError};
 use aya::{Ebpf, Pod};
-use skep_plumbing::chain;
+use skep_common::chain;
 
 use crate::core::diff::diff;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use aya::Ebpf;
 use aya::programs::{ProgramError, TestRun, TestRunOptions};
+use skep_common::chain;
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
-use skep_plumbing::chain;
 
 use crate::io::object::{self, ObjectError, Program};
 

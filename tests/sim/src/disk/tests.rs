@@ -1,6 +1,6 @@
 //! Tests that the simulated disk loses what a real disk may lose, and nothing else.
 
-use skep_plumbing::disk;
+use skep_common::disk;
 
 use super::image::Crash;
 use super::*;

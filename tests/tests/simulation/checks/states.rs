@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_swarm::core::state::{ClusterState, holds_addresses, place_of, takes_place};
-use skep_swarm::model::{Items, Node};
+use skep_model::{Items, Node};
+use skep_orchestrator::state::{ClusterState, holds_addresses, place_of, takes_place};
 
 use crate::engine::STAMP;
 

@@ -1,0 +1,246 @@
+//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in `options.rs`. The options of
+//! `skep ingress`, `swarm` and `upgrade` are in `cli/`. `cli/show.rs` prints the tables.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use skep_host::config::File;
+use skep_host::logging::Log;
+use skep_host::options;
+use skep_host::say_error;
+
+pub mod alert;
+pub mod backup;
+pub mod config;
+pub mod cron;
+pub mod dns;
+pub mod explain;
+pub mod flows;
+pub mod forward;
+pub mod gateway;
+pub mod ingress;
+pub mod licences;
+pub mod manuals;
+pub mod metrics;
+pub mod ps;
+pub mod restore;
+mod show;
+pub mod stack;
+pub mod stats;
+pub mod status;
+pub mod swarm;
+pub mod test;
+mod token;
+pub mod ui;
+pub mod upgrade;
+pub mod volume;
+
+use skep_client::output::{Format, Output};
+
+/// Docker Swarm mode on an eBPF data plane.
+#[derive(Debug, Parser)]
+#[command(name = "skep", version, about)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run the node agent (as root, usually by systemd)
+    Agent(options::Options),
+    /// Be a WireGuard device; started by the agent where the kernel has none
+    #[command(hide = true)]
+    Tunnel {
+        /// Address of this node for packets to others
+        #[arg(long)]
+        address: IpAddr,
+        /// Socket where keys and peers are told
+        #[arg(long)]
+        control: PathBuf,
+        #[command(flatten)]
+        log: Log,
+    },
+    /// Be the socket of plain docker commands; started by systemd
+    #[command(hide = true)]
+    Relay {
+        /// Socket of the agent
+        #[arg(long, env = "SKEP_SOCKET", default_value = options::DEFAULT_SOCKET)]
+        socket: PathBuf,
+        #[command(flatten)]
+        log: Log,
+    },
+    /// Have Docker stop all containers because the host shuts down; started by systemd
+    #[command(hide = true)]
+    Shutdown,
+    /// Take this node out of its swarm and remove what Skep made here; run by the package
+    #[command(hide = true)]
+    Uninstall {
+        /// Only keep what a later run needs
+        #[arg(long)]
+        keep: bool,
+        #[command(flatten)]
+        agent: options::Options,
+    },
+    /// Let plain docker commands reach Skep, without DOCKER_HOST (as root)
+    DockerSocket {
+        #[command(subcommand)]
+        command: DockerSocketCommand,
+    },
+    /// Show whether the swarm works, and what is wrong
+    Status(status::Options),
+    /// Say why a task waits or failed, and what a service lacks
+    Explain(explain::Options),
+    /// List the containers of the swarm's tasks on all nodes (docker ps lists those of one node)
+    Ps(ps::Options),
+    /// Show CPU, memory and traffic of the swarm's tasks on all nodes (docker stats shows those of one node)
+    Stats(stats::Options),
+    /// List, move, back up and restore the volumes of all nodes (docker volume covers one node)
+    Volume {
+        #[command(subcommand)]
+        command: volume::VolumeCommand,
+    },
+    /// Write a stack file from what runs (docker stack has the other commands)
+    Stack {
+        #[command(subcommand)]
+        command: stack::StackCommand,
+    },
+    /// Show who talks to whom, and which packets are dropped and why
+    Flows(flows::Options),
+    /// Open ports of this machine that lead to a task, on whatever node it runs
+    Forward(forward::Options),
+    /// Look for faults that stop or slow this node, and say how to mend them (as root)
+    Doctor(skep_doctor::Options),
+    /// Show the agent's settings and where each comes from, and check the configuration file
+    Config(Output),
+    /// List the third-party parts of this program, with their licences and sources
+    Licences(Output),
+    /// Write man pages and completions for a package
+    #[command(hide = true)]
+    Manuals {
+        /// Stands for /usr/share
+        share: PathBuf,
+    },
+    /// Look into this node's data plane
+    Net {
+        #[command(subcommand)]
+        command: NetCommand,
+    },
+    /// Try the swarm with containers of its own, which it removes again
+    Test {
+        #[command(subcommand)]
+        command: test::TestCommand,
+    },
+    /// Settings of the swarm that the docker CLI has no option for
+    Swarm {
+        #[command(subcommand)]
+        command: swarm::SwarmCommand,
+    },
+    /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data of volumes
+    Backup(backup::Options),
+    /// Bring a swarm back from a backup, with this host as its only manager
+    Restore(restore::Options),
+    /// Move a swarm of Docker's own Swarm mode to Skep, also from the files of a dead one
+    Migrate {
+        #[command(subcommand)]
+        command: skep_migrate::engine::MigrateCommand,
+    },
+    /// Finish an upgrade of the swarm to a new version of Skep
+    Upgrade {
+        #[command(subcommand)]
+        command: upgrade::UpgradeCommand,
+    },
+    /// Answer HTTP and HTTPS on every node, by the labels of services
+    Gateway {
+        #[command(subcommand)]
+        command: gateway::GatewayCommand,
+    },
+    /// Services that run by a schedule (label skep.cron.schedule)
+    Cron {
+        #[command(subcommand)]
+        command: cron::CronCommand,
+    },
+    /// Numbers of all nodes and services for Prometheus: whether and where they are served
+    Metrics(metrics::Options),
+    /// Names of services for clients outside of the swarm
+    Dns {
+        #[command(subcommand)]
+        command: dns::DnsCommand,
+    },
+    /// Be told by a webhook (Slack, Mattermost, your own) when something is wrong in the swarm
+    Alert {
+        #[command(subcommand)]
+        command: alert::AlertCommand,
+    },
+    /// Print a link to the live page, which shows the swarm in a browser
+    Ui(ui::Options),
+    /// Addresses of the swarm that outlive the node that holds them
+    Ingress {
+        #[command(subcommand)]
+        command: ingress::IngressCommand,
+    },
+}
+
+/// Reads the command line. What it does not say comes from the environment, the configuration file, or a default.
+///
+/// # Errors
+/// When the agent is to start and there is a mistake in the configuration file. The processes beside it, and all other commands, go
+/// on with the defaults.
+pub fn parse() -> anyhow::Result<Cli> {
+    let file = File::read();
+    let command = match &file {
+        Ok(file) => file.defaults_of(Cli::command()),
+        Err(_) => Cli::command(),
+    };
+    let matches = command.get_matches();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    match (&mut cli.command, file) {
+        (Command::Agent(options), file) => {
+            let agent = matches.subcommand_matches("agent");
+            options.settings = agent
+                .map(|agent| file.map(|file| file.settings(agent)))
+                .transpose()?
+                .unwrap_or_default();
+        }
+        (Command::Relay { .. } | Command::Tunnel { .. }, Err(error)) => {
+            say_error!("{error:#}\nthe defaults are used");
+        }
+        _ => {}
+    }
+    Ok(cli)
+}
+
+#[derive(Debug, Subcommand)]
+pub enum DockerSocketCommand {
+    /// Move the Docker Engine's socket, and take /var/run/docker.sock. Containers go on
+    Take,
+    /// Give the Docker Engine its socket back. Containers go on
+    Release,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NetCommand {
+    /// Packets dropped so far, by reason
+    Drops(Output),
+    /// How full the flow tables are
+    Flows(Output),
+    /// The nodes that this one encrypts for, and its own WireGuard keys
+    Tunnel(Output),
+    /// Replace this node's WireGuard keys now, and wait until every node uses the new ones
+    Rekey,
+}
+
+/// Runs a command that asks the agent.
+///
+/// # Errors
+/// When the agent cannot be reached or does not know the page.
+pub async fn query(page: &str, format: Format) -> anyhow::Result<()> {
+    let answer = skep_client::ask(page).await?;
+    let table = match page {
+        "net/drops" => show::drops,
+        "net/flows" => show::flows,
+        _ => show::tunnel,
+    };
+    format.print(&answer, table)
+}

@@ -1,0 +1,214 @@
+//! Defines the options of `skep alert set`, `test`, `ls` and `off`, and prints the table of `ls`. The webhook address is stored as a
+//! secret (`alerts/core/webhook.rs`). `alerts/core/memory.rs` decides when an alert is sent.
+
+use std::io::stdin;
+
+use anyhow::{Context, anyhow, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Subcommand;
+use hyper::Method;
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+use skep_acme::core::names::stored_as;
+use skep_client::json::{list, text};
+use skep_client::output::{Format, Output};
+use skep_client::{ask, get, request, tell};
+use skep_host::say;
+use skep_monitoring::alerts::core::shown::{Row, Shown};
+use skep_monitoring::alerts::core::webhook::{WEBHOOK, Webhook, host};
+
+use super::show::table;
+
+#[derive(Debug, Subcommand)]
+pub enum AlertCommand {
+    /// Have alerts sent to an address, in place of an older one
+    Set {
+        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from the standard input, so that no history has it
+        url: String,
+        /// Send 'Authorization: Bearer SECRET' with each alert, for servers that want it
+        #[arg(long)]
+        secret: Option<String>,
+        /// How long something must be wrong before it is sent
+        #[arg(long, default_value = "2m", value_parser = seconds)]
+        after: i64,
+    },
+    /// Send a message now, and show what the server answers
+    Test,
+    /// List what is wrong now, since when, and what was sent about it
+    Ls(Output),
+    /// Send no more alerts, and forget the address
+    Off,
+}
+
+fn seconds(text: &str) -> Result<i64, String> {
+    let duration = text.parse::<SignedDuration>().ok();
+    let seconds = duration.map(|duration| duration.as_secs());
+    let seconds = seconds.filter(|seconds| (1..=24 * 3600).contains(seconds));
+    seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 5m".to_string())
+}
+
+/// # Errors
+/// When the address is wrong, or the agent cannot be reached or refuses.
+pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
+    match command {
+        AlertCommand::Set { url, secret, after } => {
+            let url = match url.as_str() {
+                "-" => stdin().lines().next().context("read the address")??,
+                url => url.to_string(),
+            };
+            let webhook = Webhook {
+                url: url.trim().to_string(),
+                token: secret,
+                after,
+            };
+            set(&webhook).await
+        }
+        AlertCommand::Test => {
+            let answer = tell(Method::POST, "alert/test", None).await?;
+            let taken = &answer["answer"];
+            let said = match text(&taken["text"]) {
+                said if said.is_empty() => said,
+                said => format!(": {said}"),
+            };
+            say!(
+                "{} took the message and answered {}{said}",
+                text(&answer["server"]),
+                text(&taken["status"])
+            );
+            Ok(())
+        }
+        AlertCommand::Ls(output) => ls(output.output).await,
+        AlertCommand::Off => {
+            let found = secrets().await?;
+            if found.is_empty() {
+                bail!("alerts are off already");
+            }
+            remove(&found).await?;
+            say!("alerts are off");
+            Ok(())
+        }
+    }
+}
+
+/// Stores the address, and then removes the one that it replaces.
+async fn set(webhook: &Webhook) -> anyhow::Result<()> {
+    let server = host(&webhook.url).map_err(|error| anyhow!("the address is wrong: {error}"))?;
+    let before = secrets().await?;
+    let data = serde_json::to_vec(webhook)?;
+    // A new name each time: what was sent to the old address says nothing of this one.
+    let mark: [u8; 8] = rand::random();
+    let spec = json!({
+        "Name": stored_as("alert", &server, &mark),
+        "Labels": {WEBHOOK: server},
+        "Data": STANDARD.encode(data),
+    });
+    request(Method::POST, "/secrets/create", Some(&spec)).await?;
+    remove(&before)
+        .await
+        .context("the new address is in use, but the old one is still stored")?;
+    say!("alerts go to {server}. To try it: skep alert test");
+    Ok(())
+}
+
+/// Ids of those with an address for alerts.
+async fn secrets() -> anyhow::Result<Vec<String>> {
+    let secrets: Value = get("/secrets").await?;
+    let ours = list(&secrets)
+        .iter()
+        .filter(|secret| !secret["Spec"]["Labels"][WEBHOOK].is_null());
+    Ok(ours.map(|secret| text(&secret["ID"])).collect())
+}
+
+async fn remove(ids: &[String]) -> anyhow::Result<()> {
+    for id in ids {
+        request(Method::DELETE, &format!("/secrets/{id}"), None).await?;
+    }
+    Ok(())
+}
+
+async fn ls(format: Format) -> anyhow::Result<()> {
+    let answer = ask("alert").await?;
+    if let Some(error) = answer["error"].as_str().filter(|_| answer["faults"].is_null()) {
+        bail!("{error}");
+    }
+    match format {
+        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
+        Format::Table => say!("{}", shown(&serde_json::from_value(answer)?)),
+    }
+    Ok(())
+}
+
+fn shown(answer: &Shown) -> String {
+    let mut rows = table(&["WRONG", "SINCE", "SENT"]);
+    for Row {
+        text, since, sent, ..
+    } in &answer.faults
+    {
+        let since = since.as_deref().unwrap_or("just now");
+        rows.add_row([text.as_str(), since, sent.as_deref().unwrap_or("-")]);
+    }
+    let rows = match answer.faults.as_slice() {
+        [] => "nothing is wrong".to_string(),
+        _ => rows.to_string(),
+    };
+    let place = match &answer.server {
+        Some(server) => format!(
+            "alerts go to {server} when something has been wrong for {} s",
+            answer.after
+        ),
+        None => "alerts are off: skep alert set URL".to_string(),
+    };
+    let mut parts = vec![rows, place];
+    if let Some(next) = &answer.next {
+        parts.push(format!(
+            "the last message was not taken: {}. The next try is at {next}",
+            answer.error
+        ));
+    }
+    parts.join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_orchestrator::finding::Severity;
+
+    use super::*;
+
+    #[test]
+    fn times_have_limits() {
+        assert_eq!(seconds("5m"), Ok(300));
+        for wrong in ["", "0s", "100ms", "25h", "5"] {
+            assert!(seconds(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn what_was_not_sent_says_why() {
+        let row = Row {
+            check: "node-down".into(),
+            severity: Severity::Warning,
+            text: "node n3 is down".into(),
+            remedy: String::new(),
+            since: None,
+            sent: None,
+        };
+        let answer = Shown {
+            server: Some("hooks.example.com".into()),
+            after: 120,
+            error: "it answered 404".into(),
+            next: Some("10:00".into()),
+            faults: vec![row],
+        };
+        let text = shown(&answer);
+        for part in [
+            "n3 is down",
+            "just now",
+            "for 120 s",
+            "it answered 404. The next try",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+        assert!(shown(&Shown::default()).starts_with("nothing is wrong"));
+    }
+}

@@ -1,0 +1,193 @@
+//! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from a folder.
+//! `swarm/src/core/backup.rs` defines the file's contents, and `restore.rs` restores a backup.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{ErrorKind, Read, Write};
+use std::num::NonZeroUsize;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use hyper::Method;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use serde_json::json;
+use skep_client::{post_slowly, tell};
+use skep_host::say;
+use skep_orchestrator::backup::{Backup, BackupKey, FIRST_WORDS};
+use skep_orchestrator::state::node_name;
+
+/// The name of a backup in a folder, with the time in UTC. The names sort by age.
+const NAME: &str = "skep-%Y%m%d-%H%M%S.backup";
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The file to write. With --keep: the folder for the backups
+    #[arg(required_unless_present = "show_key")]
+    file: Option<PathBuf>,
+    /// Write a new file into the folder, and keep only the newest COUNT backups there
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
+    /// Write no backup, but print the key that opens the backups of this swarm
+    #[arg(long, conflicts_with_all = ["file", "keep"])]
+    show_key: bool,
+}
+
+/// # Errors
+/// When this node is no manager, the swarm has no leader, or the file cannot be written. Older backups stay as they are then.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    // Nobody reads what a nightly backup prints. A key that nobody has seen would make the backups worthless.
+    let create = json!({"create": options.keep.is_none()});
+    let answer = tell(Method::POST, "backup/key", Some(&create)).await?;
+    let key = answer["key"].as_str().context("the agent's answer has no key")?;
+    let Some(place) = options.file else {
+        say!("{key}");
+        return Ok(());
+    };
+    if answer["is_new"] == true {
+        say!(
+            "This key opens all backups of this swarm:\n\n    {key}\n\nKeep it outside of the swarm, for example in a password manager. \
+             Nobody can restore a backup without it.\n`skep backup --show-key` prints it again, as long as the swarm lives.\n"
+        );
+    }
+    let bytes = post_slowly("backup", Bytes::new()).await?;
+    // The agent may be newer than this command.
+    let backup = Backup::open(&bytes, &BackupKey::parse(key)?, u32::MAX).context("check the new backup")?;
+    let path = match options.keep {
+        Some(_) => path_in(&place, Timestamp::now())?,
+        None => place.clone(),
+    };
+    write(&path, &bytes).with_context(|| format!("write {}", path.display()))?;
+    say!("Saved to {}: {}", path.display(), summary(&backup));
+    match options.keep {
+        Some(count) => prune(&place, &path, count),
+        None => Ok(()),
+    }
+}
+
+/// What a backup contains, and when and where it was made.
+pub fn summary(backup: &Backup) -> String {
+    let state = &backup.state;
+    let counts = [
+        (state.services.len(), "service"),
+        (state.networks.len(), "network"),
+        (state.secrets.len(), "secret"),
+        (state.configs.len(), "config"),
+        (state.nodes.len(), "node"),
+    ];
+    let counts = counts.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
+    let time = Timestamp::from_nanosecond(backup.made_at.into()).unwrap_or_default();
+    let maker = state.nodes.get(&backup.node_id);
+    format!(
+        "{}, as of {} on {}. The data of volumes is not included.",
+        counts.join(", "),
+        time.strftime("%Y-%m-%d %H:%M UTC"),
+        maker.map_or(backup.node_id.as_str(), |node| node_name(node)),
+    )
+}
+
+fn path_in(folder: &Path, now: Timestamp) -> anyhow::Result<PathBuf> {
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    made.with_context(|| format!("make the folder {}", folder.display()))?;
+    Ok(folder.join(now.strftime(NAME).to_string()))
+}
+
+/// A crash or a full disk leaves the file as it was.
+fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    check_replaceable(path)?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{:08x}.part", rand::random::<u32>()));
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
+        // The first error is the one to report.
+        drop(fs::remove_file(&temporary));
+        return Err(error.into());
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    Ok(File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?)
+}
+
+/// Only an earlier backup or an empty file is replaced.
+fn check_replaceable(path: &Path) -> anyhow::Result<()> {
+    let found = match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    ensure!(
+        !found.is_dir(),
+        "it is a folder: name a file, or add --keep COUNT"
+    );
+    ensure!(found.is_file(), "it is no regular file");
+    let mut start = Vec::new();
+    File::open(path)?
+        .take(FIRST_WORDS.len() as u64)
+        .read_to_end(&mut start)?;
+    ensure!(
+        start.is_empty() || start == FIRST_WORDS,
+        "the file exists, and is no backup"
+    );
+    Ok(())
+}
+
+/// Removes the oldest backups. `newest` stays even if the clock was set back, and so does every file with another kind of name.
+fn prune(folder: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
+    let listing = || format!("list {}", folder.display());
+    let mut older = Vec::new();
+    for entry in fs::read_dir(folder).with_context(listing)? {
+        let entry = entry.with_context(listing)?;
+        let is_backup = DateTime::strptime(NAME, entry.file_name().as_encoded_bytes()).is_ok();
+        if is_backup && entry.path() != newest {
+            older.push(entry.path());
+        }
+    }
+    older.sort();
+    for path in older.iter().rev().skip(count.get() - 1) {
+        fs::remove_file(path).with_context(|| format!("remove the old backup {}", path.display()))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_oldest_backups_are_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let of_day =
+            |day: i64| path_in(folder.path(), Timestamp::from_second(day * 86_400).unwrap()).unwrap();
+        let mut kept = vec![
+            of_day(1),
+            of_day(4),
+            folder.path().join("skep-before-upgrade.backup"),
+        ];
+        for path in kept.iter().chain(&[of_day(2), of_day(3)]) {
+            write(path, b"skep backup 1").unwrap();
+        }
+        prune(folder.path(), &of_day(1), NonZeroUsize::new(2).unwrap()).unwrap();
+        let left = fs::read_dir(folder.path()).unwrap();
+        let mut left: Vec<PathBuf> = left.map(|entry| entry.unwrap().path()).collect();
+        left.sort();
+        kept.sort();
+        assert_eq!(left, kept);
+    }
+
+    #[test]
+    fn nothing_but_a_backup_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        write(&path, b"skep backup 1").unwrap();
+        write(&path, b"something else").unwrap();
+        for path in [path.as_path(), folder.path()] {
+            assert!(write(path, b"skep backup 1").is_err());
+        }
+        assert_eq!(fs::read(&path).unwrap(), b"something else");
+    }
+}

@@ -1,0 +1,103 @@
+//! `skep config`: shows the agent's settings, where each value comes from, and which values a restart will change. The command fails
+//! if the configuration file contains a mistake.
+
+use serde::Serialize;
+use skep_client::output::Format;
+use skep_host::config::File;
+use skep_host::say;
+use skep_host::setting::{Setting, Source};
+
+use super::show;
+
+#[derive(Serialize)]
+struct Report {
+    /// Why the agent itself could not be asked. Then the settings are those of the file and the defaults.
+    agent_error: Option<String>,
+    settings: Vec<Setting>,
+    /// What a restart of the agent will change, because the file is newer.
+    after_restart: Vec<Setting>,
+}
+
+/// # Errors
+/// When the configuration file has a mistake.
+pub async fn run(format: Format) -> anyhow::Result<()> {
+    let file = File::read();
+    let planned = file.as_ref().map_or(Ok(Vec::new()), File::alone)?;
+    let report = match skep_client::ask("config").await {
+        Ok(answer) => {
+            let settings: Vec<Setting> = serde_json::from_value(answer["settings"].clone())?;
+            Report {
+                agent_error: None,
+                after_restart: changes(&settings, planned),
+                settings,
+            }
+        }
+        Err(error) => Report {
+            agent_error: Some(format!("{error:#}")),
+            settings: planned,
+            after_restart: Vec::new(),
+        },
+    };
+    match format {
+        Format::Json => say!("{}", serde_json::to_string_pretty(&report)?),
+        Format::Table => print(&report),
+    }
+    file.map(|_| ())
+}
+
+/// Options and variables win against the file, and are the same after a restart.
+fn changes(now: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
+    let is_fixed = |setting: &Setting| matches!(setting.from, Source::Option(_) | Source::Environment(_));
+    let stays = |next: &Setting| {
+        let now = now.iter().find(|now| now.name == next.name);
+        now.is_some_and(|now| is_fixed(now) || now.value == next.value)
+    };
+    planned.into_iter().filter(|next| !stays(next)).collect()
+}
+
+fn print(report: &Report) {
+    if report.agent_error.is_some() && !report.settings.is_empty() {
+        say!(
+            "The agent does not answer. It would start with these settings, unless its systemd unit has options or variables:\n"
+        );
+    }
+    if !report.settings.is_empty() {
+        say!("{}", show::settings(&report.settings));
+    }
+    if !report.after_restart.is_empty() {
+        say!("\nThis changes when the agent restarts (systemctl restart skep):\n");
+        say!("{}", show::settings(&report.after_restart));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn setting(name: &str, value: &str, from: Source) -> Setting {
+        Setting {
+            name: name.into(),
+            value: Some(value.into()),
+            from,
+        }
+    }
+
+    #[test]
+    fn a_restart_changes_what_only_the_file_decides() {
+        let now = [
+            setting("log", "info", Source::Default),
+            setting("attach", "auto", Source::Option("--attach".into())),
+            setting("socket", "/a", Source::Default),
+        ];
+        let line = || Source::File("/etc/skep/skep.toml, line 1".into());
+        let planned = vec![
+            setting("log", "debug", line()),
+            setting("attach", "clsact", line()),
+            setting("socket", "/a", line()),
+            setting("newest-level", "1", line()),
+        ];
+        let changes = changes(&now, planned);
+        let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
+        assert_eq!(names, ["log", "newest-level"]);
+    }
+}

@@ -1,0 +1,275 @@
+//! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line (`--follow`).
+//! `swarm/src/model/flow.rs` defines a flow.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use skep_client::output::Format;
+use skep_client::{Lines, ask, escape, follow, request};
+use skep_ebpf_loader::DropReason;
+use skep_host::{say, say_error};
+use skep_model::{Flow, FlowEnd};
+use tokio::time::{Instant, timeout_at};
+
+use super::show::table;
+
+/// How long one looks who does not follow.
+const LOOK: Duration = Duration::from_secs(5);
+const FORWARDED: &str = "forwarded";
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Show each connection as its packets come, until you stop it
+    #[arg(short, long)]
+    follow: bool,
+    /// Only what this service sends or receives
+    #[arg(long)]
+    service: Option<String>,
+    /// Only what this node's containers send or receive, or what the node itself saw
+    #[arg(long)]
+    node: Option<String>,
+    /// Only packets that were dropped, only calls to ports where nobody listens, or only the rest
+    #[arg(long, value_enum)]
+    verdict: Option<Verdict>,
+    /// json: one connection on each line
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Verdict {
+    Forwarded,
+    Dropped,
+    Refused,
+}
+
+impl Verdict {
+    fn of(flow: &Flow) -> Self {
+        match flow.dropped.as_str() {
+            "" if flow.refused => Self::Refused,
+            "" => Self::Forwarded,
+            _ => Self::Dropped,
+        }
+    }
+}
+
+impl Options {
+    fn shows(&self, flow: &Flow) -> bool {
+        let ends = [&flow.from, &flow.to];
+        let service = |name: &String| ends.iter().any(|end| end.service == *name);
+        let node = |name: &String| flow.node == *name || ends.iter().any(|end| end.node == *name);
+        self.service.as_ref().is_none_or(service)
+            && self.node.as_ref().is_none_or(node)
+            && self.verdict.is_none_or(|verdict| verdict == Verdict::of(flow))
+    }
+}
+
+/// # Errors
+/// When the agent cannot be reached, refuses, or knows no such service or node.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let mut lines = open(options).await?;
+    let until = Instant::now() + LOOK;
+    let mut sums = Sums::default();
+    loop {
+        let line = match options.follow {
+            true => lines.next().await?,
+            false => match timeout_at(until, lines.next()).await {
+                Ok(line) => line?,
+                Err(_) => break,
+            },
+        };
+        let Some(line) = line else { break };
+        let flow: Flow = serde_json::from_slice(&line)?;
+        if !options.shows(&flow) {
+            continue;
+        }
+        match (options.output, options.follow) {
+            (Format::Json, _) => say!("{}", String::from_utf8_lossy(&line)),
+            (Format::Table, true) => say!("{}", sentence(&flow)),
+            (Format::Table, false) => sums.add(flow),
+        }
+    }
+    if options.output == Format::Table && !options.follow {
+        say!("{}", sums.table());
+    }
+    Ok(())
+}
+
+/// On a manager those of all nodes, else those of this node.
+async fn open(options: &Options) -> anyhow::Result<Lines> {
+    let status = ask("status").await?;
+    if status["swarm"]["role"] != "manager" {
+        say_error!("this node is not a manager: only its own packets are shown");
+        return follow("/skep/flow").await;
+    }
+    for (kind, name) in [("services", &options.service), ("nodes", &options.node)] {
+        if let Some(name) = name {
+            request(hyper::Method::GET, &format!("/{kind}/{}", escape(name)), None).await?;
+        }
+    }
+    follow("/skep/flows").await
+}
+
+/// As people call it: the task, the service, or its address.
+fn name(end: &FlowEnd, with_port: bool) -> String {
+    let name = [&end.task, &end.service, &end.address]
+        .into_iter()
+        .find(|name| !name.is_empty());
+    let name = name.map_or("?", String::as_str);
+    let node = match end.node.as_str() {
+        "" => String::new(),
+        node => format!(" ({node})"),
+    };
+    match with_port && end.port != 0 {
+        true if name.contains(':') => format!("[{name}]:{}{node}", end.port),
+        true => format!("{name}:{}{node}", end.port),
+        false => format!("{name}{node}"),
+    }
+}
+
+fn verdict(flow: &Flow) -> String {
+    match Verdict::of(flow) {
+        Verdict::Forwarded => FORWARDED.to_string(),
+        Verdict::Refused => "refused: nobody listens on this port".to_string(),
+        Verdict::Dropped => {
+            let mut reasons = DropReason::ALL.iter();
+            let known = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
+            // A node of a newer version may have others.
+            format!(
+                "dropped: {}",
+                known.map_or(flow.dropped.as_str(), |reason| reason.text())
+            )
+        }
+    }
+}
+
+fn time(flow: &Flow) -> String {
+    let at = jiff::Timestamp::from_nanosecond(flow.at.into());
+    at.map_or_else(|_| "-".to_string(), |at| format!("{at:.3}"))
+}
+
+fn sentence(flow: &Flow) -> String {
+    format!(
+        "{} {} -> {} {} {} ({} packets, {} bytes)",
+        time(flow),
+        name(&flow.from, true),
+        name(&flow.to, true),
+        flow.protocol,
+        verdict(flow),
+        flow.packets,
+        flow.bytes
+    )
+}
+
+/// Connections that differ only in the client's port are one row. Answers have a row of their own.
+#[derive(Default)]
+struct Sums(BTreeMap<[String; 5], (u64, u64)>);
+
+impl Sums {
+    fn add(&mut self, flow: Flow) {
+        // The higher port is the client's, as a rule.
+        let is_answer = flow.from.port < flow.to.port;
+        let network = match flow.network.as_str() {
+            "" => "-".to_string(),
+            name => name.to_string(),
+        };
+        let key = [
+            name(&flow.from, is_answer),
+            name(&flow.to, !is_answer),
+            flow.protocol.clone(),
+            network,
+            verdict(&flow),
+        ];
+        let sum = self.0.entry(key).or_default();
+        sum.0 += flow.packets;
+        sum.1 += flow.bytes;
+    }
+
+    fn table(&self) -> String {
+        if self.0.is_empty() {
+            return format!("no such packet in {} seconds", LOOK.as_secs());
+        }
+        let header = ["FROM", "TO", "PROTOCOL", "NETWORK", "PACKETS", "BYTES", "VERDICT"];
+        let mut shown = table(&header);
+        // What does not arrive comes first, then the most bytes.
+        let mut rows: Vec<_> = self.0.iter().collect();
+        rows.sort_by_key(|([.., verdict], sum)| (verdict == FORWARDED, std::cmp::Reverse(sum.1)));
+        for ([from, to, protocol, network, verdict], (packets, bytes)) in rows {
+            let (packets, bytes) = (&packets.to_string(), &bytes.to_string());
+            shown.add_row([from, to, protocol, network, packets, bytes, verdict]);
+        }
+        shown.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flow(port: u16, dropped: &str) -> Flow {
+        let end = |service: &str, task: &str, port| FlowEnd {
+            address: "10.0.1.2".to_string(),
+            port,
+            service: service.to_string(),
+            task: task.to_string(),
+            node: String::new(),
+        };
+        Flow {
+            from: end("web", "web.1", port),
+            to: end("db", "", 5432),
+            protocol: "tcp".to_string(),
+            dropped: dropped.to_string(),
+            packets: 2,
+            bytes: 100,
+            ..Flow::default()
+        }
+    }
+
+    #[test]
+    fn connections_of_one_pair_are_one_row() {
+        let mut sums = Sums::default();
+        for (port, dropped) in [(40_000, ""), (40_001, ""), (40_002, "NoBackend")] {
+            sums.add(flow(port, dropped));
+        }
+        let shown = sums.table();
+        let rows: Vec<Vec<&str>> = shown
+            .lines()
+            .map(|line| line.split_whitespace().collect())
+            .collect();
+        assert_eq!(rows.len(), 3, "{shown}");
+        let first = ["web.1", "db:5432", "tcp", "-", "2", "100", "dropped:", "service"];
+        assert_eq!(rows[1][..8], first);
+        assert_eq!(rows[2], ["web.1", "db:5432", "tcp", "-", "4", "200", "forwarded"]);
+    }
+
+    #[test]
+    fn options_choose() {
+        let options = |service: &str, verdict| Options {
+            follow: false,
+            service: Some(service.to_string()),
+            node: None,
+            verdict,
+            output: Format::Table,
+        };
+        assert!(options("db", None).shows(&flow(1, "")));
+        assert!(!options("cache", None).shows(&flow(1, "")));
+        assert!(!options("db", Some(Verdict::Dropped)).shows(&flow(1, "")));
+        assert!(options("db", Some(Verdict::Dropped)).shows(&flow(1, "NoBackend")));
+        assert!(!options("db", Some(Verdict::Refused)).shows(&flow(1, "")));
+    }
+
+    #[test]
+    fn verdicts_say_why() {
+        let refused = Flow {
+            refused: true,
+            ..flow(1, "")
+        };
+        assert!(verdict(&refused).contains("nobody listens"));
+        assert_eq!(
+            verdict(&flow(1, "NoBackend")),
+            "dropped: service has no running task"
+        );
+        assert_eq!(verdict(&flow(1, "OfTheFuture")), "dropped: OfTheFuture");
+    }
+}

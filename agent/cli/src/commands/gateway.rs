@@ -1,0 +1,350 @@
+//! `skep gateway on` and `off`. Defines the gateway's service: its ports, drain time and container restrictions. Also sets how long
+//! `on` waits. The gateway's settings are labels of that service (`skep.gateway.*`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::json::{list, text};
+use skep_client::output::Output;
+use skep_client::{get, request};
+use skep_docker::gateway_files::{PROGRAM, SOCKET};
+use skep_gateway::io::{supervisor, worker};
+use skep_host::logging::Log;
+use skep_host::{say, say_error};
+use skep_orchestrator::gateway::{IMAGE, STRICT};
+use tokio::time::{Instant, sleep};
+
+use certificate::CertificateCommand;
+use preview::CONSTRAINT;
+use routes::{MiddlewareCommand, Try};
+use service::{known, update};
+
+mod certificate;
+mod preview;
+mod routes;
+mod service;
+mod stats;
+
+const NAME: &str = "skep-gateway";
+/// Its tasks that are to run.
+const TASKS: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
+const EMAIL: &str = "skep.gateway.email";
+const ACME: &str = "skep.gateway.acme";
+/// Ports in the container: a process that is not root opens them.
+const HTTP: u16 = 8080;
+const HTTPS: u16 = 8443;
+/// Connections of a gateway that is replaced may last so long.
+const DRAIN: &str = "10m";
+/// User and group of its processes: nobody else's.
+const USER: &str = "65532:65532";
+/// Until `on` gives up waiting.
+const DEADLINE: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub enum GatewayCommand {
+    /// Answer HTTP and HTTPS on every node, by the labels of services; or change the settings
+    On(On),
+    /// Switch the gateway off. Its settings and middlewares are kept
+    Off,
+    /// Show which addresses lead to which services, and what is wrong with labels
+    Ls(Output),
+    /// Show how many requests the gateway of this node answers, how fast, and how many fail
+    Stats(Output),
+    /// Show what would become of a request
+    Test(Try),
+    /// Define middlewares that the labels of all services may name
+    Middleware {
+        #[command(subcommand)]
+        command: MiddlewareCommand,
+    },
+    /// Certificates of the gateway: your own, and those that it orders
+    Certificate {
+        #[command(subcommand)]
+        command: CertificateCommand,
+    },
+    /// Be the gateway's first process in its container
+    #[command(hide = true)]
+    Run(Log),
+    /// Answer requests; started by the first process
+    #[command(hide = true)]
+    Work(Log),
+}
+
+/// What is not given stays as it is.
+#[derive(Debug, Args)]
+pub struct On {
+    /// Port for HTTP [default: 80]
+    #[arg(long, value_name = "PORT")]
+    http: Option<u16>,
+    /// Port for HTTPS [default: 443]
+    #[arg(long, value_name = "PORT")]
+    https: Option<u16>,
+    /// Placement constraint that a node must meet to run a gateway, e.g. node.labels.edge==yes; may be repeated
+    #[arg(long, value_name = "CONSTRAINT")]
+    nodes: Vec<String>,
+    /// Order certificates, and give the server this address for its warnings
+    #[arg(long, value_name = "ADDRESS")]
+    email: Option<String>,
+    /// Where certificates are ordered: on (Let's Encrypt), staging, off, or the address of a server's directory
+    #[arg(long, value_name = "SERVER")]
+    acme: Option<String>,
+    /// Serve only services whose label traefik.constraint-label has this value
+    #[arg(long, value_name = "VALUE")]
+    constraint: Option<String>,
+    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, which a new gateway has, a label
+    /// that names a router is enough
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    strict: Option<bool>,
+    /// Discard the settings and middlewares from before 'skep gateway off'
+    #[arg(long)]
+    reset: bool,
+    /// Change nothing, and show what would be served
+    #[arg(long)]
+    dry_run: bool,
+    /// Another setting, e.g. access-log=json; may be repeated. docs/gateway.md lists them
+    #[arg(long = "set", value_name = "NAME=VALUE")]
+    settings: Vec<String>,
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
+    match command {
+        GatewayCommand::On(options) => on(&options).await,
+        GatewayCommand::Off => off().await,
+        GatewayCommand::Ls(output) => routes::list(&output).await,
+        GatewayCommand::Stats(output) => stats::show(&output).await,
+        GatewayCommand::Test(request) => routes::test(&request).await,
+        GatewayCommand::Middleware { command } => routes::middleware(&command).await,
+        GatewayCommand::Certificate { command } => certificate::run(command).await,
+        GatewayCommand::Run(log) => {
+            let options = supervisor::Options {
+                http: HTTP,
+                https: HTTPS,
+                program: PROGRAM.into(),
+                arguments: ["gateway", "work", "--log", &log.filter].map(Into::into).to_vec(),
+            };
+            Ok(supervisor::supervise(options).await?)
+        }
+        GatewayCommand::Work(_) => {
+            let options = worker::Options {
+                feed: SOCKET.into(),
+                ..worker::Options::default()
+            };
+            Ok(worker::work(options).await?)
+        }
+    }
+}
+
+async fn on(options: &On) -> anyhow::Result<()> {
+    let mut settings = settings(&options.settings)?;
+    let given = [
+        (CONSTRAINT, &options.constraint),
+        (EMAIL, &options.email),
+        (ACME, &options.acme),
+        (STRICT, &options.strict.map(|strict| strict.to_string())),
+    ];
+    let given = given.into_iter();
+    settings.extend(given.filter_map(|(name, value)| Some((name.to_string(), value.clone()?))));
+    let mut page = routes::page().await?;
+    if options.reset {
+        ensure!(
+            !page.is_on,
+            "--reset needs a gateway that is off: run 'skep gateway off' first"
+        );
+        page.reset();
+    }
+    let saved = page.saved_spec.take();
+    preview::complete(&mut settings, &page)?;
+    preview::check_constraint(&settings, &page)?;
+    let (before, after) = preview::reports(page, &settings);
+    if options.dry_run {
+        say!("{}", routes::shown(&after));
+        for remark in preview::remarks(&after) {
+            say!("\n{remark}");
+        }
+        return Ok(());
+    }
+    let known = known().await?;
+    let is_restored = saved.is_some();
+    let current = known.as_ref().map(|service| service["Spec"].clone());
+    let spec = current.or(saved).unwrap_or_else(fresh);
+    if options.email.is_some() && !spec["Labels"][ACME].is_string() {
+        settings.entry(ACME.to_string()).or_insert("on".to_string());
+    }
+    let spec = changed(spec, options, &settings);
+    match &known {
+        Some(service) => update(service, &spec).await?,
+        None => match request(Method::POST, "/services/create", Some(&spec)).await {
+            Err(error) if is_restored => {
+                return Err(
+                    error.context("start the gateway with its saved settings (--reset discards them)")
+                );
+            }
+            created => drop(created?),
+        },
+    }
+    if let Some(opened) = preview::opened(&before, &after) {
+        say_error!("{opened}");
+    }
+    wait().await
+}
+
+fn settings(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let one = |word: &String| match word.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((format!("skep.gateway.{name}"), value.to_string())),
+        _ => bail!("--set {word}: expected NAME=VALUE"),
+    };
+    words.iter().map(one).collect()
+}
+
+/// The service with everything that users do not choose.
+fn fresh() -> Value {
+    let port = |target: u16, published: u16| json!({"Protocol": "tcp", "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"});
+    json!({
+        "Name": NAME,
+        "Labels": {"skep.drain": DRAIN},
+        "Mode": {"Global": {}},
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": IMAGE,
+                "Command": [PROGRAM, "gateway", "run"],
+                "User": USER,
+                "ReadOnly": true,
+                "CapabilityDrop": ["ALL"],
+                "Privileges": {"NoNewPrivileges": true},
+            },
+            "RestartPolicy": {"Condition": "any", "Delay": 1_000_000_000},
+            "Placement": {},
+        },
+        "UpdateConfig": {"Order": "start-first", "Parallelism": 1},
+        "EndpointSpec": {"Ports": [port(HTTP, 80), port(HTTPS, 443)]},
+    })
+}
+
+fn changed(mut spec: Value, options: &On, settings: &BTreeMap<String, String>) -> Value {
+    for port in spec["EndpointSpec"]["Ports"].as_array_mut().into_iter().flatten() {
+        let wanted = match port["TargetPort"].as_u64() {
+            Some(target) if target == u64::from(HTTP) => options.http,
+            Some(target) if target == u64::from(HTTPS) => options.https,
+            _ => None,
+        };
+        if let Some(wanted) = wanted {
+            port["PublishedPort"] = json!(wanted);
+        }
+    }
+    if let Some(https) = options.https {
+        spec["Labels"]["skep.gateway.https-port"] = json!(https.to_string());
+    }
+    if !options.nodes.is_empty() {
+        spec["TaskTemplate"]["Placement"]["Constraints"] = json!(options.nodes);
+    }
+    for (name, value) in settings {
+        spec["Labels"][name] = json!(value);
+    }
+    spec
+}
+
+/// Until a gateway runs on every node that is to have one.
+async fn wait() -> anyhow::Result<()> {
+    let began = Instant::now();
+    let mut said = BTreeSet::new();
+    loop {
+        let tasks: Value = get(TASKS).await?;
+        let tasks = list(&tasks);
+        let running = tasks.iter().filter(|task| task["Status"]["State"] == "running");
+        let running = running.count();
+        let errors = tasks.iter().map(|task| text(&task["Status"]["Err"]));
+        let errors = errors.filter(|error| !error.is_empty());
+        let news = (running > 0).then(|| format!("{running} of {} gateways run", tasks.len()));
+        for line in errors.chain(news) {
+            if said.insert(line.clone()) {
+                say_error!("{line}");
+            }
+        }
+        if running > 0 && running == tasks.len() {
+            return Ok(());
+        }
+        if began.elapsed() > DEADLINE {
+            let seconds = DEADLINE.as_secs();
+            bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' says more");
+        }
+        sleep(LOOK).await;
+    }
+}
+
+async fn off() -> anyhow::Result<()> {
+    let Some(service) = known().await? else {
+        bail!("the gateway is off already");
+    };
+    request(
+        Method::DELETE,
+        &format!("/services/{}", text(&service["ID"])),
+        None,
+    )
+    .await?;
+    say!("the gateway is off; its settings and middlewares are kept");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options() -> On {
+        On {
+            http: Some(8080),
+            https: None,
+            nodes: vec!["node.labels.edge==yes".into()],
+            email: None,
+            acme: None,
+            constraint: None,
+            strict: None,
+            reset: false,
+            dry_run: false,
+            settings: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_is_not_given_stays() {
+        let first = changed(
+            fresh(),
+            &options(),
+            &settings(&["access-log=json".into()]).unwrap(),
+        );
+        let none = On {
+            http: None,
+            https: Some(8443),
+            nodes: Vec::new(),
+            email: None,
+            acme: None,
+            constraint: None,
+            strict: None,
+            reset: false,
+            dry_run: false,
+            settings: Vec::new(),
+        };
+        let second = changed(first, &none, &BTreeMap::new());
+        let ports = list(&second["EndpointSpec"]["Ports"]).iter();
+        let ports: Vec<u64> = ports.filter_map(|port| port["PublishedPort"].as_u64()).collect();
+        assert_eq!(ports, [8080, 8443]);
+        assert_eq!(second["Labels"]["skep.gateway.access-log"], "json");
+        assert_eq!(second["Labels"]["skep.gateway.https-port"], "8443");
+        assert_eq!(
+            second["TaskTemplate"]["Placement"]["Constraints"],
+            json!(["node.labels.edge==yes"])
+        );
+    }
+
+    #[test]
+    fn a_setting_has_a_name_and_a_value() {
+        assert!(settings(&["=x".into()]).is_err());
+        assert!(settings(&["redirect".into()]).is_err());
+    }
+}

@@ -1,0 +1,282 @@
+//! `skep gateway certificate`: lists certificates (`ls`), manages the user's own certificates (`set`, `rm`), and imports Traefik's
+//! `acme.json` (`import`). Certificates are stored as secrets with the labels in `certificates/core/stock.rs`.
+//! `certificates/core/plan.rs` decides when to order a certificate.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Subcommand;
+use hyper::Method;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use skep_acme::core::certificate::{Certificate, join};
+use skep_acme::core::names::{stored_as, title};
+use skep_acme::core::shown::{Row, Shown};
+use skep_acme::core::stock::{ACME, IMPORTED};
+use skep_client::json::{list, text};
+use skep_client::output::{Format, Output};
+use skep_client::{ask_or_fail, get, request};
+use skep_host::time::time;
+use skep_host::{say, say_error};
+use skep_orchestrator::gateway::{CERTIFICATE, ORDER};
+
+use crate::commands::show::table;
+
+#[derive(Debug, Subcommand)]
+pub enum CertificateCommand {
+    /// Use a certificate of your own, in place of an older one with this name. None is ordered for the hosts that it covers
+    Set {
+        /// Any name, e.g. shop
+        name: String,
+        /// The certificate and those that it is signed with, in PEM
+        #[arg(long, value_name = "FILE")]
+        cert: PathBuf,
+        /// Its private key, in PEM and without a password
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+    /// List the certificates, the orders that failed with their reasons, and the hosts that have none
+    Ls(Output),
+    /// Remove a certificate. Or forget a failed order: it is tried again at once if it is still wanted
+    Rm {
+        /// As in the column NAME of 'skep gateway certificate ls'
+        name: String,
+    },
+    /// Take over the certificates in Traefik's acme.json. They are renewed as if they were ordered here
+    Import {
+        #[arg(value_name = "ACME.JSON")]
+        file: PathBuf,
+    },
+}
+
+/// # Errors
+/// When a file cannot be used, or the agent cannot be reached or refuses.
+pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
+    match command {
+        CertificateCommand::Set { name, cert, key } => {
+            let (pem, certificate) = join(&read(&cert)?, &read(&key)?)
+                .with_context(|| format!("{} with {}", cert.display(), key.display()))?;
+            if has_expired(&certificate) {
+                say_error!("{} expired at {}", cert.display(), time(certificate.not_after));
+            }
+            set(&name, &pem, None).await?;
+            say!("{name}: {}", title(&certificate.names));
+            Ok(())
+        }
+        CertificateCommand::Ls(output) => ls(output.output).await,
+        CertificateCommand::Rm { name } => {
+            let found = secrets(&name, &[CERTIFICATE, ORDER]).await?;
+            if found.is_empty() {
+                bail!("there is no certificate or order {name}");
+            }
+            for id in found.values() {
+                remove(id).await?;
+            }
+            say!("{name}");
+            Ok(())
+        }
+        CertificateCommand::Import { file } => import(&file).await,
+    }
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+}
+
+fn has_expired(certificate: &Certificate) -> bool {
+    certificate.not_after <= Timestamp::now().as_second()
+}
+
+/// Stores the certificate, and then removes those that it replaces. Gateways hear of both in this order, so none is ever without one.
+async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
+    let before = secrets(name, &[CERTIFICATE]).await?;
+    let secret = stored_as("gateway", name, pem.as_bytes());
+    let mut labels = json!({CERTIFICATE: name});
+    if let Some(acme) = acme {
+        labels[ACME] = json!(acme);
+    }
+    if !before.contains_key(&secret) {
+        let spec = json!({"Name": secret, "Labels": labels, "Data": STANDARD.encode(pem)});
+        request(Method::POST, "/secrets/create", Some(&spec)).await?;
+    }
+    for (_, id) in before.iter().filter(|(before, _)| **before != secret) {
+        remove(id)
+            .await
+            .context("the new certificate is in use, but the old one is still there")?;
+    }
+    Ok(())
+}
+
+/// Secrets that have one of the labels with this value: their names and ids.
+async fn secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
+    let secrets: Value = get("/secrets").await?;
+    let has = |secret: &&Value| {
+        labels
+            .iter()
+            .any(|label| secret["Spec"]["Labels"][*label] == value)
+    };
+    let found = list(&secrets).iter().filter(has);
+    Ok(found
+        .map(|secret| (text(&secret["Spec"]["Name"]), text(&secret["ID"])))
+        .collect())
+}
+
+async fn remove(id: &str) -> anyhow::Result<()> {
+    request(Method::DELETE, &format!("/secrets/{id}"), None)
+        .await
+        .map(drop)
+}
+
+async fn ls(format: Format) -> anyhow::Result<()> {
+    let answer = ask_or_fail("gateway/certificates").await?;
+    match format {
+        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
+        Format::Table => say!("{}", shown(&serde_json::from_value(answer)?)),
+    }
+    Ok(())
+}
+
+fn shown(answer: &Shown) -> String {
+    let mut rows = table(&["NAME", "HOSTS", "FROM", "EXPIRES", "STATE"]);
+    let or = |text: &str| if text.is_empty() { "-" } else { text }.to_string();
+    for row in &answer.certificates {
+        let names = row.names.join(", ");
+        rows.add_row([
+            or(&row.title),
+            or(&names),
+            or(&row.from),
+            or(row.expires.as_deref().unwrap_or("")),
+            state(row),
+        ]);
+    }
+    let rows = match answer.certificates.as_slice() {
+        [] => "no certificate, and no host that wants one".to_string(),
+        _ => rows.to_string(),
+    };
+    match &answer.obstacle {
+        Some(obstacle) => format!("{rows}\n\n{obstacle}"),
+        None => rows,
+    }
+}
+
+fn state(row: &Row) -> String {
+    let mut text = row.state.clone();
+    if !row.error.is_empty() {
+        text.push_str(&format!(": {}", row.error));
+    }
+    if let Some(next) = &row.next {
+        text.push_str(&format!(" (next try at {next})"));
+    }
+    text
+}
+
+/// What Traefik stores for one resolver (pkg/provider/acme/account.go and provider.go).
+#[derive(Debug, Deserialize)]
+struct Resolver {
+    #[serde(rename = "Certificates", default)]
+    certificates: Option<Vec<Kept>>,
+}
+
+/// Certificate and key are the base64 of PEM.
+#[derive(Debug, Deserialize)]
+struct Kept {
+    certificate: String,
+    key: String,
+}
+
+/// The certificates in an `acme.json` of Traefik v2 or v3: chain and key in PEM.
+fn kept(text: &str) -> anyhow::Result<Vec<(String, String)>> {
+    const FOREIGN: &str = "it is no acme.json of Traefik v2 or v3";
+    let file: Value = serde_json::from_str(text).context(FOREIGN)?;
+    // Traefik v1 has no resolvers.
+    if file["Certificates"].is_array() {
+        bail!(FOREIGN);
+    }
+    let resolvers: BTreeMap<String, Resolver> = serde_json::from_value(file).context(FOREIGN)?;
+    let all = resolvers
+        .into_values()
+        .flat_map(|resolver| resolver.certificates.unwrap_or_default());
+    let decoded = |text: &str| anyhow::Ok(String::from_utf8(STANDARD.decode(text)?)?);
+    all.map(|kept| Ok((decoded(&kept.certificate)?, decoded(&kept.key)?)))
+        .collect()
+}
+
+/// One that cannot be used keeps no other back.
+async fn import(file: &Path) -> anyhow::Result<()> {
+    let kept = kept(&read(file)?).with_context(|| file.display().to_string())?;
+    let mut failed = 0;
+    for (chain, key) in &kept {
+        match join(chain, key) {
+            Ok((_, certificate)) if has_expired(&certificate) => {
+                say_error!("left out, because it has expired: {}", title(&certificate.names));
+            }
+            Ok((pem, certificate)) => {
+                let name = title(&certificate.names);
+                set(&name, &pem, Some(IMPORTED)).await?;
+                say!("{name}");
+            }
+            Err(unfit) => {
+                failed += 1;
+                say_error!("a certificate cannot be used: {unfit}");
+            }
+        }
+    }
+    if failed > 0 {
+        bail!("{failed} of {} certificates were not imported", kept.len());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_found_in_traefiks_file() {
+        let (chain, key) = (STANDARD.encode("CHAIN"), STANDARD.encode("KEY"));
+        let file = json!({
+            "le": {
+                "Account": {"Email": "ops@example.com", "PrivateKey": "eA==", "KeyType": "4096"},
+                "Certificates": [{"domain": {"main": "a.example.com", "sans": ["b.example.com"]}, "certificate": chain, "key": key, "Store": "default"}],
+            },
+            "unused": {"Account": null, "Certificates": null},
+        });
+        assert_eq!(
+            kept(&file.to_string()).unwrap(),
+            [("CHAIN".to_string(), "KEY".to_string())]
+        );
+        let v1 = json!({"Account": {}, "Certificates": [{"Domain": {"Main": "a.example.com"}, "Certificate": chain, "Key": key}]});
+        assert!(kept(&v1.to_string()).is_err());
+        assert!(kept("{}").unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_failed_order_says_why_and_when_it_is_tried_again() {
+        let row = Row {
+            names: vec!["a.example.com".into()],
+            title: "a.example.com".into(),
+            state: "failed".into(),
+            error: "DNS problem".into(),
+            next: Some("2027-01-01T00:00:00Z".into()),
+            ..Row::default()
+        };
+        assert_eq!(
+            state(&row),
+            "failed: DNS problem (next try at 2027-01-01T00:00:00Z)"
+        );
+        let answer = Shown {
+            certificates: vec![row],
+            obstacle: Some("no certificate is ordered: port 80".into()),
+            ..Shown::default()
+        };
+        let shown = shown(&answer);
+        assert!(
+            shown.contains("DNS problem") && shown.ends_with("port 80"),
+            "{shown}"
+        );
+    }
+}

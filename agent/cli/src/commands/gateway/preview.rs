@@ -1,0 +1,95 @@
+//! Runs the checks of `skep gateway on` before anything changes, and previews the routes that the new settings would produce.
+
+use std::collections::BTreeSet;
+
+use anyhow::bail;
+use skep_gateway::core::report::{Report, Row};
+use skep_gateway::core::settings::Settings;
+use skep_gateway::core::table::Table;
+use skep_gateway::feed::Labels;
+use skep_orchestrator::gateway::STRICT;
+
+use super::routes::Page;
+
+pub const CONSTRAINT: &str = "skep.gateway.constraint";
+
+/// Adds the settings of a new gateway to those that the user gave.
+///
+/// # Errors
+/// A setting is unknown or invalid.
+pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
+    let (_, problems) = Settings::read(settings);
+    if let Some(problem) = problems.first() {
+        bail!("{}: {}", problem.label, problem.text);
+    }
+    if let Some(default) = page.feed.settings.get(STRICT).filter(|_| !page.is_on) {
+        settings.entry(STRICT.to_string()).or_insert(default.clone());
+    }
+    Ok(())
+}
+
+/// Stacks with several Traefiks say by a label which one serves a service. Serving all of them could make something public.
+///
+/// # Errors
+/// Nobody said which services are meant.
+pub fn check_constraint(settings: &Labels, page: &Page) -> anyhow::Result<()> {
+    let is_chosen = |labels: &Labels| labels.contains_key(CONSTRAINT);
+    let services = page.feed.services.iter();
+    let labels = services.filter_map(|service| service.labels.get("traefik.constraint-label"));
+    let values: BTreeSet<&str> = labels.map(String::as_str).collect();
+    if values.len() > 1 && !is_chosen(settings) && !is_chosen(&page.feed.settings) {
+        let values = Vec::from_iter(values).join(", ");
+        bail!(
+            "services have different values of traefik.constraint-label ({values}): say by --constraint which of them to serve"
+        );
+    }
+    Ok(())
+}
+
+/// What is served now, and what would be served with these settings.
+pub fn reports(mut page: Page, settings: &Labels) -> (Report, Report) {
+    let now = page.is_on.then(|| Table::new(&page.feed, None));
+    page.feed.settings.extend(settings.clone());
+    let after = Table::new(&page.feed, now.as_ref()).report();
+    (now.map(|table| table.report()).unwrap_or_default(), after)
+}
+
+/// Where Traefik's own settings may have made a difference.
+pub fn remarks(report: &Report) -> Vec<String> {
+    let is_plain = |row: &&Row| row.is_there() && row.entry_points.is_empty() && !row.tls;
+    let plain: BTreeSet<&str> = report
+        .routers
+        .iter()
+        .filter(is_plain)
+        .map(|row| row.name.as_str())
+        .collect();
+    let plain = (!plain.is_empty()).then(|| {
+        format!(
+            "These routers answer HTTP only, because they have neither `entrypoints` nor `tls`: {}\n\
+             If Traefik's own settings gave them HTTPS, add the label traefik.http.routers.NAME.tls=true.",
+            Vec::from_iter(plain).join(", ")
+        )
+    });
+    plain
+        .into_iter()
+        .chain(opened(&Report::default(), report))
+        .collect()
+}
+
+/// Names the services that become public without `traefik.enable=true`.
+pub fn opened(before: &Report, after: &Report) -> Option<String> {
+    let (before, after) = (implied(before), implied(after));
+    let new: Vec<&str> = after.difference(&before).copied().collect();
+    (!new.is_empty()).then(|| {
+        format!(
+            "These services have no label traefik.enable, and are public because their labels name a router: {}\n\
+             The label traefik.enable=false closes one of them, and 'skep gateway on --strict' closes all.",
+            new.join(", ")
+        )
+    })
+}
+
+fn implied(report: &Report) -> BTreeSet<&str> {
+    let rows = report.routers.iter().filter(|row| row.implied && row.is_there());
+    rows.map(|row| row.service.as_str()).collect()
+}

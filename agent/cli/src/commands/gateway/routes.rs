@@ -1,0 +1,287 @@
+//! `skep gateway ls` shows the services with routes, and mistakes in their labels. `skep gateway test` shows how a request would be
+//! handled. `skep gateway middleware` manages the middlewares that all services share.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
+use http::header::HOST;
+use http::{HeaderMap, HeaderValue, Method, Uri};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use skep_client::ask;
+use skep_client::output::{Format, Output};
+use skep_gateway::core::chain::Step;
+use skep_gateway::core::problem::Grade;
+use skep_gateway::core::report::Report;
+use skep_gateway::core::request::Request;
+use skep_gateway::core::table::{Router, Table, Way};
+use skep_gateway::feed::Feed;
+use skep_host::say;
+use skep_orchestrator::gateway::STRICT;
+
+use super::service::{known, update};
+use crate::commands::show::table;
+
+/// Labels of the gateway's service that are middlewares.
+const SHARED: &str = "skep.http.middlewares.";
+
+#[derive(Debug, Args)]
+pub struct Try {
+    /// Such as https://shop.example.com/cart
+    url: Uri,
+    #[arg(long, default_value = "GET")]
+    method: Method,
+    /// Address that the request comes from
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    from: IpAddr,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum MiddlewareCommand {
+    /// Define a middleware, or replace it. Its options are those of Traefik's labels
+    Set {
+        name: String,
+        /// E.g. basicauth.users='admin:$apr1$...' or forwardauth.address=http://auth:4181
+        #[arg(required = true, value_name = "OPTION=VALUE")]
+        options: Vec<String>,
+    },
+    /// List the middlewares
+    Ls(Output),
+    /// Remove a middleware. Routers that name it answer 503 from then on
+    Rm { name: String },
+}
+
+#[derive(Deserialize)]
+pub struct Page {
+    pub is_on: bool,
+    /// The spec that the gateway's service had when it was switched off.
+    pub saved_spec: Option<Value>,
+    #[serde(flatten)]
+    pub feed: Feed,
+}
+
+impl Page {
+    /// Replaces the settings with those of a new gateway.
+    pub fn reset(&mut self) {
+        self.saved_spec = None;
+        self.feed.settings.clear();
+        self.feed.settings.insert(STRICT.to_string(), "false".to_string());
+    }
+}
+
+/// While the gateway is off, the page has the settings that `skep gateway on` would use.
+pub async fn page() -> anyhow::Result<Page> {
+    let answer = ask("gateway").await?;
+    let mut page: Page = serde_json::from_value(answer).context("read the agent's answer")?;
+    if !page.is_on && page.saved_spec.is_none() {
+        page.reset();
+    }
+    Ok(page)
+}
+
+pub async fn list(output: &Output) -> anyhow::Result<()> {
+    let page = page().await?;
+    let report = Table::new(&page.feed, None).report();
+    match output.output {
+        Format::Json => {
+            let answer = json!({"on": page.is_on, "routers": report.routers, "problems": report.problems});
+            say!("{}", serde_json::to_string_pretty(&answer)?);
+        }
+        Format::Table => {
+            if !page.is_on {
+                say!("the gateway is off: 'skep gateway on' would serve this\n");
+            }
+            say!("{}", shown(&report));
+        }
+    }
+    Ok(())
+}
+
+pub fn shown(report: &Report) -> String {
+    if report.routers.is_empty() && report.problems.is_empty() {
+        return "no service has a route: see docs/gateway.md".to_string();
+    }
+    let mut rows = table(&["SERVICE", "ROUTER", "RULE", "PORTS", "MIDDLEWARES", "STATE"]);
+    for router in &report.routers {
+        let ports = router.ports.join(", ");
+        let middlewares = router.middlewares.join(", ");
+        rows.add_row([
+            router.service.as_str(),
+            &router.name,
+            &router.rule,
+            &ports,
+            &middlewares,
+            &router.state,
+        ]);
+    }
+    let problems = report
+        .problems
+        .iter()
+        .filter(|problem| problem.grade != Grade::Note);
+    let problems = problems.map(|problem| {
+        let grade = match problem.grade {
+            Grade::Error => "error",
+            Grade::Warning | Grade::Note => "warning",
+        };
+        let service = match problem.service.as_str() {
+            "" => "the gateway",
+            service => service,
+        };
+        let instead = problem.instead.iter().map(|line| format!("\n    write: {line}"));
+        let instead: String = instead.collect();
+        format!(
+            "\n{grade}: {service}, {}: {}{instead}",
+            problem.label, problem.text
+        )
+    });
+    let problems: String = problems.collect();
+    match problems.is_empty() {
+        true => rows.to_string(),
+        false => format!("{rows}\n{problems}"),
+    }
+}
+
+/// What would become of a request.
+pub async fn test(asked: &Try) -> anyhow::Result<()> {
+    let page = page().await?;
+    let table = Table::new(&page.feed, None);
+    if !page.is_on {
+        say!("the gateway is off: this is what it would do");
+    }
+    let host = asked
+        .url
+        .host()
+        .context("the URL has no host")?
+        .to_ascii_lowercase();
+    let path = asked.url.path_and_query().context("the URL has no path")?;
+    let mut headers = HeaderMap::new();
+    headers.insert(HOST, HeaderValue::from_str(&host)?);
+    let request = Request {
+        method: &asked.method,
+        host: &host,
+        path_and_query: path,
+        headers: &headers,
+        client: asked.from,
+        is_tls: asked.url.scheme_str() == Some("https"),
+    };
+    match table.find(&request) {
+        Way::Nowhere => bail!("404: no router has this address ('skep gateway ls' shows all)"),
+        Way::ToHttps(uri) => say!("redirect to {uri}"),
+        Way::Router(router) => explain(router, &request),
+    }
+    Ok(())
+}
+
+fn explain(router: &Router, request: &Request<'_>) {
+    say!("router      {}", router.name);
+    say!("service     {}", router.target.service);
+    if let Some(reason) = &router.closed {
+        say!("answer      503: {reason}");
+        return;
+    }
+    match router.chain.start().next(request, Duration::ZERO) {
+        Step::Reply(reply) => {
+            say!("answer      {} by a middleware", reply.status);
+            for (name, value) in &reply.headers {
+                say!(
+                    "            {name}: {}",
+                    String::from_utf8_lossy(value.as_bytes())
+                );
+            }
+        }
+        Step::Ask(question) => match &question.host {
+            Some(host) => say!("asks first  {} ({})", question.uri, host.meant),
+            None => say!("asks first  {}", question.uri),
+        },
+        Step::Forward(changes) => {
+            if let Some(path) = &changes.path_and_query {
+                say!("path        {path}");
+            }
+            let tasks = &router.target.backends;
+            if tasks.is_empty() {
+                say!("answer      503: no task of the service runs");
+            }
+            for task in tasks {
+                say!(
+                    "task        {} at {}:{}",
+                    task.task_id,
+                    task.address,
+                    router.target.port
+                );
+            }
+        }
+    }
+}
+
+pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
+    let service = known().await?;
+    let mut labels: BTreeMap<String, String> = match &service {
+        Some(service) => serde_json::from_value(service["Spec"]["Labels"].clone()).unwrap_or_default(),
+        None => page().await?.feed.settings,
+    };
+    let is_of = |key: &str, name: &str| {
+        let rest = key.strip_prefix(SHARED).and_then(|rest| rest.strip_prefix(name));
+        rest.is_some_and(|rest| rest.starts_with('.'))
+    };
+    match command {
+        MiddlewareCommand::Ls(output) => return print(&labels, output.output),
+        MiddlewareCommand::Rm { name } => {
+            let count = labels.len();
+            labels.retain(|key, _| !is_of(key, name));
+            if labels.len() == count {
+                bail!("there is no middleware {name}");
+            }
+        }
+        MiddlewareCommand::Set { name, options } => {
+            labels.retain(|key, _| !is_of(key, name));
+            for option in options {
+                let (key, value) = option
+                    .split_once('=')
+                    .with_context(|| format!("{option}: expected OPTION=VALUE"))?;
+                labels.insert(format!("{SHARED}{name}.{key}"), value.to_string());
+            }
+            let feed = Feed {
+                settings: labels.clone(),
+                ..Feed::default()
+            };
+            let report = Table::new(&feed, None).report();
+            let prefix = format!("{SHARED}{name}.");
+            let mut problems = report.problems.iter();
+            let wrong = problems.find(|p| p.grade == Grade::Error && p.label.starts_with(&prefix));
+            if let Some(wrong) = wrong {
+                bail!("{}: {}", wrong.label, wrong.text);
+            }
+        }
+    }
+    let service = service.context("the gateway is off: switch it on first, by 'skep gateway on'")?;
+    let mut spec = service["Spec"].clone();
+    spec["Labels"] = json!(labels);
+    update(&service, &spec).await
+}
+
+fn print(labels: &BTreeMap<String, String>, format: Format) -> anyhow::Result<()> {
+    let shared = labels.iter().filter_map(|(key, value)| {
+        let (name, option) = key.strip_prefix(SHARED)?.split_once('.')?;
+        Some((name, option, value.as_str()))
+    });
+    match format {
+        Format::Json => {
+            let mut all: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
+            for (name, option, value) in shared {
+                all.entry(name).or_default().insert(option, value);
+            }
+            say!("{}", serde_json::to_string_pretty(&all)?);
+        }
+        Format::Table => {
+            let mut rows = table(&["MIDDLEWARE", "OPTION", "VALUE"]);
+            for (name, option, value) in shared {
+                rows.add_row([name, option, value]);
+            }
+            say!("{rows}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
+
+use anyhow::Context;
+use serde_json::Value;
+use skep_client::ask_or_fail;
+use skep_client::output::{Format, Output};
+use skep_host::say;
+use skep_network::gateway::core::tally::Row;
+
+use crate::commands::show::table;
+
+pub async fn show(output: &Output) -> anyhow::Result<()> {
+    let answer = ask_or_fail("gateway/stats").await?;
+    match output.output {
+        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
+        Format::Table => say!("{}", shown(answer)?),
+    }
+    Ok(())
+}
+
+fn shown(answer: Value) -> anyhow::Result<String> {
+    let rows: Vec<Row> = serde_json::from_value(answer).context("read the agent's answer")?;
+    if rows.is_empty() {
+        return Ok("the gateway of this node has had no request".to_string());
+    }
+    let mut shown = table(&[
+        "SERVICE",
+        "ROUTER",
+        "REQUESTS",
+        "PER SECOND",
+        "ERRORS",
+        "HALF WITHIN",
+        "99% WITHIN",
+        "RECEIVED",
+        "SENT",
+    ]);
+    for row in rows {
+        let name = |name: String| if name.is_empty() { "-".to_string() } else { name };
+        shown.add_row([
+            name(row.service),
+            name(row.router),
+            row.requests.to_string(),
+            format!("{:.1}", row.requests_per_second),
+            format!("{:.1}%", row.errors * 100.0),
+            duration(row.p50),
+            duration(row.p99),
+            size(row.received_bytes),
+            size(row.sent_bytes),
+        ]);
+    }
+    Ok(format!(
+        "{shown}\n\nREQUESTS are all since the agent started, the rest is of the last minute"
+    ))
+}
+
+fn duration(seconds: Option<f64>) -> String {
+    match seconds {
+        None => "-".to_string(),
+        Some(seconds) if seconds < 1.0 => format!("{:.1} ms", seconds * 1000.0),
+        Some(seconds) => format!("{seconds:.1} s"),
+    }
+}
+
+fn size(bytes: u64) -> String {
+    let units = ["B", "kB", "MB", "GB", "TB"];
+    let (mut size, mut unit) = (bytes as f64, 0);
+    while size >= 1000.0 && unit + 1 < units.len() {
+        (size, unit) = (size / 1000.0, unit + 1);
+    }
+    match unit {
+        0 => format!("{bytes} B"),
+        _ => format!("{size:.1} {}", units[unit]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn numbers_have_units() {
+        let row = json!({"service": "shop", "router": "web", "requests": 90, "requests_per_second": 1.5, "errors": 0.02, "p50": 0.0015, "p99": 2.25, "sent_bytes": 1_234_567});
+        let text = shown(json!([row, {"requests": 1}])).unwrap();
+        let words: Vec<Vec<&str>> = text
+            .lines()
+            .map(|line| {
+                line.split("  ")
+                    .map(str::trim)
+                    .filter(|word| !word.is_empty())
+                    .collect()
+            })
+            .collect();
+        assert_eq!(
+            words[1],
+            [
+                "shop", "web", "90", "1.5", "2.0%", "1.5 ms", "2.2 s", "0 B", "1.2 MB"
+            ]
+        );
+        assert_eq!(words[2][..4], ["-", "-", "1", "0.0"]);
+        assert!(shown(json!([])).unwrap().contains("no request"));
+    }
+}

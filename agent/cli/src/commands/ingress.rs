@@ -1,0 +1,316 @@
+//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long `move` waits for the target node
+//! to take over the ingress address. The table columns are in `cli/show.rs`.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::output::Output;
+use skep_client::{ask, ask_or_fail, escape, tell};
+use skep_host::{say, say_error};
+
+use super::show;
+
+/// How long a move may take until the node holds the address: it must have been seen to answer for some seconds.
+const MOVE_DEADLINE: Duration = Duration::from_secs(20);
+/// How long a cloud provider may take after that.
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(100);
+const IPV6_PAGE: &str = "ingress/ipv6";
+
+#[derive(Debug, Subcommand)]
+pub enum IngressCommand {
+    /// Show who holds each address, since when and why
+    Ls(Output),
+    /// Move an address to another node and wait until that node holds it
+    Move {
+        address: String,
+        /// Id or name of the node
+        node: String,
+        /// Do not wait
+        #[arg(short, long)]
+        detach: bool,
+    },
+    /// Show or set who may connect to published ports. A service's label skep.ingress.allow comes first
+    Allow {
+        /// Networks or addresses of clients, e.g. 10.0.0.0/8 192.168.1.7 fd00::/8
+        #[arg(value_name = "NETWORK", conflicts_with = "all")]
+        networks: Vec<String>,
+        /// Everybody
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 comes first
+    Ipv6 {
+        /// The new default for all services. No task restarts
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Add, list and remove addresses
+    Address {
+        #[command(subcommand)]
+        command: AddressCommand,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AddressCommand {
+    /// Add an address to the swarm: one node holds it, another one when that node dies
+    Add {
+        /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
+        #[arg(value_name = "ADDRESS/PREFIX")]
+        address: String,
+        /// Interface that carries it on every node; by default the one in the same network, or else that of the default route (public
+        /// addresses) or of the data path
+        #[arg(long)]
+        interface: Option<String>,
+        /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be repeated
+        #[arg(long, value_name = "CONSTRAINT")]
+        nodes: Vec<String>,
+    },
+    /// List the addresses, with who may hold them and which services ask for them
+    Ls(Output),
+    /// Remove addresses from the swarm
+    Rm {
+        #[arg(required = true)]
+        addresses: Vec<String>,
+    },
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
+    match command {
+        IngressCommand::Ls(output) => output.output.print(&held().await?, show::ingress),
+        IngressCommand::Move {
+            address,
+            node,
+            detach,
+        } => move_to(&address, &node, detach).await,
+        IngressCommand::Allow {
+            mut networks,
+            all,
+            output,
+        } => {
+            if all {
+                networks = vec!["all".to_string()];
+            }
+            let answer = allow(&networks).await?;
+            output.output.print(&answer, show::allowed)
+        }
+        IngressCommand::Ipv6 { state, output } => {
+            let answer = match state {
+                Some(state) => {
+                    tell(Method::POST, IPV6_PAGE, Some(&json!({"enabled": state == "on"}))).await?
+                }
+                None => ask(IPV6_PAGE).await?,
+            };
+            output.output.print(&answer, show::ingress_ipv6)
+        }
+        IngressCommand::Address { command } => match command {
+            AddressCommand::Add {
+                address,
+                interface,
+                nodes,
+            } => add(&address, interface.as_deref(), &nodes).await,
+            AddressCommand::Ls(output) => {
+                let addresses = ask("ingress/addresses").await?;
+                output.output.print(&addresses, show::ingress_addresses)
+            }
+            AddressCommand::Rm { addresses } => remove(&addresses).await,
+        },
+    }
+}
+
+/// The addresses as this node sees them held, written as clients write them: without prefix length.
+async fn held() -> anyhow::Result<Value> {
+    let mut page = ask_or_fail("ingress").await?;
+    let mut addresses = page["addresses"].take();
+    for row in addresses.as_array_mut().into_iter().flatten() {
+        if let Some(address) = row["address"].as_str().and_then(|text| text.split('/').next()) {
+            row["address"] = json!(address);
+        }
+    }
+    Ok(addresses)
+}
+
+/// Sets the networks if there are any; who may connect then.
+async fn allow(networks: &[String]) -> anyhow::Result<Value> {
+    const PAGE: &str = "ingress/allow";
+    if networks.is_empty() {
+        return ask(PAGE).await;
+    }
+    tell(Method::POST, PAGE, Some(&json!({"allow": networks.join(",")}))).await
+}
+
+async fn add(address: &str, interface: Option<&str>, nodes: &[String]) -> anyhow::Result<()> {
+    let body = json!({"address": address, "interface": interface.unwrap_or(""), "constraints": nodes});
+    let made = tell(Method::POST, "ingress/addresses", Some(&body)).await?;
+    say!("{}", made["address"].as_str().unwrap_or(address));
+    if address.contains(':') && ask(IPV6_PAGE).await?["enabled"] != true {
+        say_error!(
+            "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
+        );
+    }
+    Ok(())
+}
+
+/// Tries all of them, and fails if one could not be removed.
+async fn remove(addresses: &[String]) -> anyhow::Result<()> {
+    let mut failed = Vec::new();
+    for address in addresses {
+        let path = format!("ingress/addresses/{}", escape(address));
+        match tell(Method::DELETE, &path, None).await {
+            Ok(_) => say!("{address}"),
+            Err(error) => failed.push(format!("{error:#}")),
+        }
+    }
+    if !failed.is_empty() {
+        bail!("{}", failed.join("\nskep: "));
+    }
+    Ok(())
+}
+
+async fn move_to(address: &str, node: &str, detach: bool) -> anyhow::Result<()> {
+    let path = format!("ingress/addresses/{}/move", escape(address));
+    let moved = tell(Method::POST, &path, Some(&json!({"node": node}))).await?;
+    let (address, node) = (text(&moved, "address")?, text(&moved, "node")?);
+    if detach {
+        say!("{address} is to be held by {node}");
+        return Ok(());
+    }
+    let mut holder = None;
+    let arrived = async {
+        loop {
+            let addresses = held().await?;
+            holder = holder_of(&addresses, address).map(str::to_string);
+            if holder.as_deref() == Some(node) {
+                return anyhow::Ok(());
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    };
+    match tokio::time::timeout(MOVE_DEADLINE, arrived).await {
+        Ok(arrived) => arrived?,
+        Err(_) => bail!(
+            "{address} is to be held by {node}, but after {} s {} (skep ingress ls shows why)",
+            MOVE_DEADLINE.as_secs(),
+            match holder {
+                Some(other) => format!("{other} still holds it"),
+                None => "nobody holds it".to_string(),
+            }
+        ),
+    }
+    wait_for_provider(address).await?;
+    say!("{address} is held by {node}");
+    Ok(())
+}
+
+/// The previous holder carries the traffic until the provider has moved the address, so it must not be shut down earlier.
+async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
+    let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
+    loop {
+        let addresses = held().await?;
+        let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
+        let status = &row["provider"];
+        if !row["holder"].is_null() && (status.is_null() || status["state"] == "assigned") {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            bail!(
+                "the provider has not moved {address} after {} s ({})",
+                PROVIDER_TIMEOUT.as_secs(),
+                show::provider(status)
+            );
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+fn text<'a>(answer: &'a Value, key: &str) -> anyhow::Result<&'a str> {
+    let text = answer[key].as_str();
+    text.with_context(|| format!("the agent's answer has no {key}: is it of another version?"))
+}
+
+fn holder_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a str> {
+    row_of(addresses, address)?["holder"].as_str()
+}
+
+fn row_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a Value> {
+    addresses.as_array()?.iter().find(|row| row["address"] == address)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use skep_client::output::Format;
+
+    use super::*;
+    use crate::commands::{Cli, Command};
+
+    fn parse(line: &str) -> Result<IngressCommand, String> {
+        let words = ["skep", "ingress"].into_iter().chain(line.split(' '));
+        match Cli::try_parse_from(words)
+            .map_err(|error| error.to_string())?
+            .command
+        {
+            Command::Ingress { command } => Ok(command),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn words() {
+        let add =
+            "address add 192.0.2.9/24 --interface eth1 --nodes node.role==worker --nodes node.labels.a!=b";
+        let IngressCommand::Address {
+            command:
+                AddressCommand::Add {
+                    address,
+                    interface,
+                    nodes,
+                },
+        } = parse(add).unwrap()
+        else {
+            panic!("not an add");
+        };
+        assert_eq!(
+            (address.as_str(), interface.as_deref()),
+            ("192.0.2.9/24", Some("eth1"))
+        );
+        assert_eq!(nodes, ["node.role==worker", "node.labels.a!=b"]);
+        assert!(
+            matches!(parse("ls -o json"), Ok(IngressCommand::Ls(output)) if output.output == Format::Json)
+        );
+        assert!(matches!(
+            parse("move 192.0.2.9 n1"),
+            Ok(IngressCommand::Move { detach: false, .. })
+        ));
+        assert!(matches!(
+            parse("allow 10.0.0.0/8 fd00::/8"),
+            Ok(IngressCommand::Allow { networks, all: false, .. }) if networks == ["10.0.0.0/8", "fd00::/8"]
+        ));
+        assert!(
+            parse("allow 10.0.0.0/8 --all")
+                .unwrap_err()
+                .contains("cannot be used with")
+        );
+        assert!(parse("address rm").unwrap_err().contains("<ADDRESSES>..."));
+        assert!(parse("move 192.0.2.9").unwrap_err().contains("<NODE>"));
+    }
+
+    #[test]
+    fn the_holder_is_found_by_address() {
+        let page =
+            json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
+        assert_eq!(holder_of(&page, "192.0.2.9"), Some("n1"));
+        assert_eq!(holder_of(&page, "192.0.2.8"), None);
+        assert_eq!(holder_of(&page, "192.0.2.7"), None);
+    }
+}

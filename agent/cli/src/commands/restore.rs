@@ -1,0 +1,107 @@
+//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and tells the user what to do next. The
+//! agent does the work in `daemon/restore.rs` and `daemon/reconnect.rs`.
+
+use std::io::{IsTerminal, stdin};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use skep_client::post_slowly;
+use skep_client::restore::{Addresses, manager_address, send};
+use skep_host::{say, say_error};
+use skep_model::restore::ReconnectRequest;
+use skep_orchestrator::backup::{self, Backup, BackupKey};
+use skep_orchestrator::level;
+use skep_orchestrator::state::node_name;
+
+use super::backup::summary;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// A file that `skep backup` wrote
+    file: PathBuf,
+    /// Read the backup key from this file, instead of from standard input
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Change nothing: only check that the file is whole and that the key opens it. Needs no agent
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    addresses: Addresses,
+}
+
+/// # Errors
+/// When the file or the key is wrong, or the agent refuses. Nothing is restored then.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let name = options.file.display().to_string();
+    let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
+    backup::check(&file).with_context(|| name.clone())?;
+    let key = read_key(options.key_file.as_deref())?;
+    let backup = Backup::open(&file, &key, level::NEWEST).with_context(|| name.clone())?;
+    if options.check {
+        say!("{name} is whole, and the key opens it: {}", summary(&backup));
+        return Ok(());
+    }
+    let address = send(file, &key, options.addresses.into()).await?;
+    say!("Restored {}", summary(&backup));
+    say!("{}", next_steps(&backup, &address));
+    Ok(())
+}
+
+/// # Errors
+/// When no manager of this node's swarm answers at the address, or the manager refuses this node.
+pub async fn reconnect(manager: String, addresses: Addresses) -> anyhow::Result<()> {
+    let request = ReconnectRequest {
+        manager,
+        addresses: addresses.into(),
+    };
+    let answer = post_slowly("reconnect", serde_json::to_vec(&request)?.into()).await?;
+    say!(
+        "The manager at {} answers, and knows this node. `skep status` shows when the swarm works again.",
+        manager_address(&answer)?
+    );
+    Ok(())
+}
+
+/// The key is no option, because other users can read a command line.
+fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
+    if let Some(path) = path {
+        let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        return BackupKey::parse(&text).with_context(|| path.display().to_string());
+    }
+    if stdin().is_terminal() {
+        say_error!("Enter the backup key (SKEPKEY-1-...):");
+    }
+    let mut line = String::new();
+    stdin().read_line(&mut line).context("read the backup key")?;
+    ensure!(
+        !line.trim().is_empty(),
+        "the backup key is needed: enter it, or use --key-file"
+    );
+    Ok(BackupKey::parse(&line)?)
+}
+
+fn next_steps(backup: &Backup, address: &str) -> String {
+    let mut lines = vec![format!(
+        "This host is the only manager now, at {address}. `skep status` shows how the services come up."
+    )];
+    let others = backup.state.nodes.values();
+    let others = others.filter(|node| node.id != backup.node_id && !node.has_left);
+    let names: Vec<&str> = others.map(|node| node_name(node)).collect();
+    if !names.is_empty() {
+        lines.push(format!(
+            "\nThe other nodes ({}) are workers now. If `docker node ls` shows one as Down, run this on that node:\n\n    \
+             skep swarm reconnect {address}\n\nRemove the nodes that are lost with `docker node rm`, and add managers with \
+             `docker node promote`.",
+            names.join(", ")
+        ));
+    }
+    let cluster = backup.state.cluster.as_ref();
+    if cluster.is_some_and(|cluster| !cluster.unlock_key.is_empty()) {
+        lines.push(
+            "\nThis swarm locks its managers, and its unlock key is the one from the time of the backup. Run \
+             `docker swarm unlock-key` now, and keep that key: this host needs it after its next restart."
+                .to_string(),
+        );
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,110 @@
+//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the WireGuard keys, and waits a
+//! limited time until every node uses them. The commands for join tokens are in `cli/token.rs`.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Subcommand, ValueEnum};
+use hyper::Method;
+use serde_json::json;
+use skep_client::{ask, tell};
+use skep_host::{say, say_error};
+
+use super::token::{self, TokenCommand};
+use super::{restore, show};
+
+/// How long other nodes may take to learn a new key; one that is away is not waited for.
+const REKEY_DEADLINE: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub enum SwarmCommand {
+    /// Show which overlay networks are encrypted, or say which shall be
+    Encrypt {
+        which: Option<Which>,
+        /// With "asked": accept unencrypted traffic between public addresses, and stop warning about it
+        #[arg(long, requires = "which")]
+        allow_public: bool,
+    },
+    /// Tell this node where a manager is now, after addresses have changed or a backup was restored
+    Reconnect {
+        /// The manager's address, with its port if that is not 2377
+        manager: String,
+        #[command(flatten)]
+        addresses: skep_client::restore::Addresses,
+    },
+    /// Join tokens with an end: a number of uses, a time, or both
+    Token {
+        #[command(subcommand)]
+        command: TokenCommand,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Which {
+    /// Every network, and the routing mesh
+    Always,
+    /// Networks made with --opt encrypted
+    Asked,
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
+    match command {
+        SwarmCommand::Encrypt { which, allow_public } => encrypt(which, allow_public).await,
+        SwarmCommand::Reconnect { manager, addresses } => restore::reconnect(manager, addresses).await,
+        SwarmCommand::Token { command } => token::run(command).await,
+    }
+}
+
+async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()> {
+    let page = "swarm/encrypt";
+    let answer = match which {
+        None => ask(page).await?,
+        Some(Which::Always) if allow_public => {
+            bail!("--allow-public has no effect if all networks are encrypted")
+        }
+        Some(which) => {
+            let body = json!({"always": which == Which::Always, "allow_public": allow_public});
+            let answer = tell(Method::POST, page, Some(&body)).await?;
+            if which == Which::Always {
+                say_error!(
+                    "nodes now reach each other by UDP 7947 and 7948, which must be open between them"
+                );
+            }
+            answer
+        }
+    };
+    say!("{}", show::encryption(&answer));
+    if answer["allow_public"] == true {
+        say!("unencrypted traffic between public addresses is accepted");
+    }
+    Ok(())
+}
+
+/// Begins, and waits until the old key is gone.
+///
+/// # Errors
+/// When there is no key in use, or other nodes do not take the new one.
+pub async fn rekey() -> anyhow::Result<()> {
+    tell(Method::POST, "net/rekey", None).await?;
+    say_error!("new keys are made; the old ones go when every node uses the new ones, in about ten seconds");
+    let replaced = async {
+        while ask("net/tunnel").await?["keys"]
+            .as_array()
+            .is_some_and(|keys| keys.len() > 1)
+        {
+            tokio::time::sleep(LOOK).await;
+        }
+        anyhow::Ok(())
+    };
+    match tokio::time::timeout(REKEY_DEADLINE, replaced).await {
+        Ok(replaced) => replaced?,
+        Err(_) => bail!(
+            "the old key is still in use: a node that lives does not know the new one yet (skep net tunnel shows both)"
+        ),
+    }
+    say!("this node's WireGuard keys are new");
+    Ok(())
+}

@@ -1,0 +1,340 @@
+//! `skep test network`: starts a container on every node, and tests all kinds of connections between them within a time limit. It then
+//! prints the failures and cleans up. The containers run `test/peer.rs`, and `test/shown.rs` formats the results.
+
+pub mod peer;
+mod shown;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use futures_util::future::join_all;
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::json::{list, text};
+use skep_client::request;
+use skep_docker::engine::own_image;
+use skep_host::{say, say_error};
+use skep_orchestrator::network::ingress_ipv6;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
+use self::shown::{ClientAddress, Entry, Results, shown};
+
+/// Until all containers have said what they found.
+const DEADLINE: Duration = Duration::from_secs(40);
+/// Until the hosts know why something does not work: they test the network to their neighbours four times a minute.
+const REASONS: Duration = Duration::from_secs(30);
+/// Until all of it is gone.
+const REMOVAL: Duration = Duration::from_secs(15);
+const LOOK: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub enum TestCommand {
+    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones, names, virtual IPs, published
+    /// ports, client addresses and egress. Takes up to a minute, on a manager
+    Network {
+        /// Also connect from every node's container to this TCP server, such as example.com:443
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+        egress: Option<String>,
+    },
+    /// Be a container of the test
+    #[command(hide = true)]
+    Peer(Peer),
+}
+
+/// # Errors
+/// When something does not work, or the test cannot be made.
+pub async fn run(command: TestCommand) -> anyhow::Result<()> {
+    match command {
+        TestCommand::Peer(peer) => peer::run(peer).await,
+        TestCommand::Network { egress } => network(egress).await,
+    }
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_string()),
+        _ => Err("expected HOST:PORT"),
+    }
+}
+
+async fn network(egress: Option<String>) -> anyhow::Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // Of an earlier test that was killed.
+    remove().await?;
+    let results = tokio::select! {
+        results = test(egress) => results,
+        _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
+    };
+    say_error!("removing the test's containers and networks");
+    let removed = remove().await;
+    let mut results = results?;
+    if !results.failures().is_empty() {
+        say_error!("asking the hosts for the reason");
+        results.notes = notes().await?;
+    }
+    say!("{}", shown(&results));
+    removed?;
+    match results.failures().len() {
+        0 => Ok(()),
+        1 => bail!("one thing does not work"),
+        count => bail!("{count} things do not work"),
+    }
+}
+
+async fn get(path: &str) -> anyhow::Result<Value> {
+    let answer = request(Method::GET, path, None).await?;
+    serde_json::from_slice(&answer).with_context(|| format!("read the answer to {path}"))
+}
+
+async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
+    request(Method::POST, path, Some(body)).await.map(|_| ())
+}
+
+async fn test(egress: Option<String>) -> anyhow::Result<Results> {
+    let nodes = get("/nodes").await?;
+    let ready =
+        |node: &&Value| node["Status"]["State"] == "ready" && node["Spec"]["Availability"] == "active";
+    let nodes: Vec<&Value> = list(&nodes).iter().filter(ready).collect();
+    let name = |node: &Value| text(&node["Description"]["Hostname"]);
+    let mut results = Results {
+        nodes: nodes.iter().map(|node| name(node)).collect(),
+        has_egress_target: egress.is_some(),
+        ..Results::default()
+    };
+    let own = text(&get("/info").await?["Swarm"]["NodeAddr"]);
+    let own: IpAddr = own
+        .parse()
+        .with_context(|| format!("read this node's address {own:?}"))?;
+    say_error!("starting containers on {} nodes", nodes.len());
+    start(PLAIN, json!({}), own.is_ipv6(), nodes.len(), &[]).await?;
+    let service = get(&format!("/services/{PLAIN}")).await?;
+    let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
+    let port = port
+        .and_then(|port| u16::try_from(port).ok())
+        .context("the test has no published port")?;
+    let entries = nodes.iter().filter_map(|node| {
+        let address: IpAddr = node["Status"]["Addr"].as_str()?.parse().ok()?;
+        Some((name(node), SocketAddr::new(address, port)))
+    });
+    // Of two nodes, at least one is not the container's own.
+    let targets = entries
+        .clone()
+        .take(2)
+        .map(|(node, address)| format!("--entry={node}={address}"));
+    let targets: Vec<String> = targets
+        .chain(egress.map(|target| format!("--egress={target}")))
+        .collect();
+    start(
+        ENCRYPTED,
+        json!({"encrypted": ""}),
+        own.is_ipv6(),
+        nodes.len(),
+        &targets,
+    )
+    .await?;
+    let began = Instant::now();
+    let mut said = 0;
+    loop {
+        results.found = found().await?;
+        if results.found.len() != said {
+            said = results.found.len();
+            say_error!("{said} of {} tests are done", 2 * nodes.len());
+        }
+        if said == 2 * nodes.len() || began.elapsed() > DEADLINE {
+            break;
+        }
+        sleep(LOOK).await;
+    }
+    read_tasks(&mut results, &nodes).await?;
+    results.entries = join_all(entries.map(|(node, address)| enter(node, address, own, nodes.len()))).await;
+    Ok(results)
+}
+
+/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6 addresses.
+async fn start(
+    name: &str,
+    options: Value,
+    ipv6: bool,
+    count: usize,
+    arguments: &[String],
+) -> anyhow::Result<()> {
+    let network = json!({"Name": name, "Driver": "overlay", "Options": options, "EnableIPv6": ipv6});
+    create("/networks/create", &network).await?;
+    let mut service = service_spec(name, count, arguments);
+    if ipv6 && name == PLAIN {
+        service["Labels"][ingress_ipv6::LABEL] = "true".into();
+    }
+    create("/services/create", &service).await
+}
+
+/// What the nodes say to be wrong with them, as soon as one of them says anything.
+async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
+    let began = Instant::now();
+    loop {
+        let nodes = get("/nodes").await?;
+        let notes = list(&nodes).iter().map(|node| {
+            let name = text(&node["Description"]["Hostname"]);
+            (name, text(&node["Status"]["Message"]))
+        });
+        let notes: BTreeMap<String, String> = notes.filter(|(_, note)| !note.is_empty()).collect();
+        if !notes.is_empty() || began.elapsed() > REASONS {
+            return Ok(notes);
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Asks a published port so often that most containers get their turn.
+async fn enter(node: String, address: SocketAddr, own: IpAddr, count: usize) -> Entry {
+    let answers = join_all((0..2 * count).map(|_| peer::ask(address))).await;
+    let verdicts = answers
+        .iter()
+        .flatten()
+        .map(|source| ClientAddress::of(*source, own, address.ip()));
+    let client = verdicts.max().unwrap_or(ClientAddress::Untested);
+    let errors = answers.into_iter().map(|answer| answer.err().unwrap_or_default());
+    Entry {
+        node,
+        address: address.to_string(),
+        client,
+        errors: errors.collect(),
+    }
+}
+
+fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
+    let count = count.to_string();
+    let command = [
+        own_image::PROGRAM,
+        "test",
+        "peer",
+        "--service",
+        name,
+        "--count",
+        &count,
+    ];
+    let env = format!("{}={{{{.Node.Hostname}}}}", peer::NODE);
+    let ports = if name == PLAIN {
+        json!([{"Protocol": "tcp", "TargetPort": peer::PORT, "PublishMode": "ingress"}])
+    } else {
+        json!([])
+    };
+    json!({
+        "Name": name,
+        "Labels": {"skep.drain": "0s"},
+        "Mode": {"Global": {}},
+        "EndpointSpec": {"Ports": ports},
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": own_image::TEST,
+                "Command": command,
+                "Args": arguments,
+                "Env": [env],
+                "StopGracePeriod": 1_000_000_000,
+            },
+            "RestartPolicy": {"Condition": "none"},
+            "Networks": [{"Target": name}],
+        },
+    })
+}
+
+/// What the containers have printed so far.
+async fn found() -> anyhow::Result<Vec<Found>> {
+    let mut found = Vec::new();
+    for service in [PLAIN, ENCRYPTED] {
+        let log = request(Method::GET, &format!("/services/{service}/logs?stdout=1"), None).await?;
+        found.extend(
+            lines(&log)
+                .iter()
+                .filter_map(|line| serde_json::from_slice::<Found>(line).ok()),
+        );
+    }
+    Ok(found)
+}
+
+/// Lines of a log as Docker sends it: each piece has a header of 8 bytes, with its length at the end.
+fn lines(mut log: &[u8]) -> Vec<Vec<u8>> {
+    let mut text = Vec::new();
+    while let Some((header, rest)) = log.split_first_chunk::<8>() {
+        let [_, _, _, _, length @ ..] = *header;
+        let length = (u32::from_be_bytes(length) as usize).min(rest.len());
+        text.extend_from_slice(&rest[..length]);
+        log = &rest[length..];
+    }
+    text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
+}
+
+/// Which container has which address, and why some have not started.
+async fn read_tasks(results: &mut Results, nodes: &[&Value]) -> anyhow::Result<()> {
+    let names: BTreeMap<String, String> = nodes
+        .iter()
+        .map(|node| (text(&node["ID"]), text(&node["Description"]["Hostname"])))
+        .collect();
+    for service in [PLAIN, ENCRYPTED] {
+        let tasks = get(&format!(
+            "/tasks?filters=%7B%22service%22%3A%5B%22{service}%22%5D%7D"
+        ))
+        .await?;
+        for task in list(&tasks) {
+            let Some(node) = names.get(&text(&task["NodeID"])) else {
+                continue;
+            };
+            let error = text(&task["Status"]["Err"]);
+            if !error.is_empty() {
+                results.unstarted.insert(node.clone(), error);
+            }
+            let networks = list(&task["NetworksAttachments"]).iter();
+            let addresses = networks.flat_map(|network| list(&network["Addresses"]));
+            for address in addresses.filter_map(Value::as_str) {
+                let bare = address.split('/').next().unwrap_or(address);
+                results.addresses.insert(bare.to_string(), node.clone());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes all that a test made. Networks go once no container is on them.
+async fn remove() -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let mut left = Vec::new();
+        for (kind, path) in [("service", "services"), ("network", "networks")] {
+            let there = get(&format!("/{path}")).await?;
+            let named = |name: &str| {
+                let mut names = list(&there).iter();
+                names.any(|one| one["Name"] == name || one["Spec"]["Name"] == name)
+            };
+            for name in [PLAIN, ENCRYPTED].into_iter().filter(|name| named(name)) {
+                if let Err(error) = request(Method::DELETE, &format!("/{path}/{name}"), None).await {
+                    left.push(format!("{kind} {name}: {error:#}"));
+                }
+            }
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > REMOVAL {
+            bail!("this is left of the test: {}", left.join("; "));
+        }
+        sleep(LOOK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_is_read_in_pieces() {
+        let piece = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
+        let log = [piece("{\"a\""), piece(":1}\nb"), vec![1, 0]].concat();
+        assert_eq!(lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
+        assert_eq!(lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
+    }
+}

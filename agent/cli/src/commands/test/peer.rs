@@ -1,0 +1,213 @@
+//! The program that runs in each container of `skep test network`. It answers requests with the client's address. It also connects to every
+//! other test container and to targets outside its node, and prints the results. This file also sets the program's timeouts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use skep_common::accept;
+use skep_host::say;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The two services that run this program.
+pub const PLAIN: &str = "skep-test-plain";
+pub const ENCRYPTED: &str = "skep-test-encrypted";
+pub const PORT: u16 = 80;
+/// So long the names of all containers are waited for.
+const NAMES: Duration = Duration::from_secs(15);
+const LOOK: Duration = Duration::from_millis(250);
+/// A task's name resolves before its program listens, so failed connections are retried for this long.
+const RETRY_PERIOD: Duration = Duration::from_secs(8);
+/// The published port belongs to the other test service, whose tasks may start later.
+const EGRESS_PERIOD: Duration = Duration::from_secs(16);
+const TRY: Duration = Duration::from_secs(2);
+/// After the address, so that an answer takes packets of full size.
+const FILLING: usize = 16 << 10;
+
+#[derive(Debug, clap::Args)]
+pub struct Peer {
+    /// The service whose containers are asked
+    #[arg(long)]
+    service: String,
+    /// How many nodes have one
+    #[arg(long)]
+    count: usize,
+    /// A published port as NODE=ADDRESS. The first one on another node is the target of the egress test
+    #[arg(long)]
+    entry: Vec<String>,
+    /// A TCP server outside of the swarm, as HOST:PORT
+    #[arg(long)]
+    egress: Option<String>,
+}
+
+/// Environment variable with the name of the container's node.
+pub const NODE: &str = "SKEP_TEST_NODE";
+
+/// What one container found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Found {
+    pub service: String,
+    pub node: String,
+    /// The other containers' addresses, by DNS, each with the error of a connection; empty: it answered.
+    pub tasks: BTreeMap<String, String>,
+    /// Errors of connections to the virtual IP, one for each that was tried.
+    pub vip: Vec<String>,
+    /// The targets outside of this node, each with the error of a connection. The error is empty on success.
+    pub egress: BTreeMap<String, String>,
+}
+
+/// The source address of a connection, as each end saw it.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    pub sent: IpAddr,
+    pub seen: IpAddr,
+}
+
+/// Runs until it is told to stop.
+///
+/// # Errors
+/// When it cannot serve.
+pub async fn run(peer: Peer) -> anyhow::Result<()> {
+    let mut stop = signal(SignalKind::terminate())?;
+    // The first address accepts both families. The second is for kernels without IPv6.
+    let addresses: [SocketAddr; 2] = [
+        (Ipv6Addr::UNSPECIFIED, PORT).into(),
+        (Ipv4Addr::UNSPECIFIED, PORT).into(),
+    ];
+    let listener = TcpListener::bind(&addresses[..])
+        .await
+        .context("listen on port 80")?;
+    let own = std::env::var(NODE).with_context(|| format!("read {NODE}"))?;
+    tokio::spawn(async move {
+        let talk = |stream, _| answer(stream);
+        accept(&listener, &mut JoinSet::new(), talk).await
+    });
+    tokio::select! {
+        _ = stop.recv() => return Ok(()),
+        found = look(&peer, own) => say!("{}", serde_json::to_string(&found)?),
+    }
+    stop.recv().await;
+    Ok(())
+}
+
+async fn answer(mut stream: TcpStream) {
+    // This fails only if the client has reset the connection.
+    let Ok(client) = stream.peer_addr() else { return };
+    let text = format!("{}\n{}", client.ip().to_canonical(), ".".repeat(FILLING));
+    // Who asked finds out what it did not get.
+    drop(stream.write_all(text.as_bytes()).await);
+    drop(stream.shutdown().await);
+}
+
+async fn look(peer: &Peer, node: String) -> Found {
+    let began = Instant::now();
+    let mut addresses = BTreeSet::new();
+    while addresses.len() < peer.count && began.elapsed() < NAMES {
+        addresses.extend(resolve(&format!("tasks.{}", peer.service)).await);
+        sleep(LOOK).await;
+    }
+    let tasks = join_all(addresses.into_iter().map(|address| async move {
+        let error = ask(address).await.err().unwrap_or_default();
+        (address.ip().to_string(), error)
+    }));
+    let (tasks, egress) = tokio::join!(tasks, egress(peer, &node));
+    let vip = resolve(&peer.service).await;
+    let vip = match vip.first() {
+        Some(vip) => join_all((0..peer.count).map(|_| ask(*vip))).await,
+        None => vec![Err(format!("the name {} has no address", peer.service))],
+    };
+    Found {
+        service: peer.service.clone(),
+        node,
+        tasks: tasks.into_iter().collect(),
+        egress,
+        vip: vip
+            .into_iter()
+            .map(|answer| answer.err().unwrap_or_default())
+            .collect(),
+    }
+}
+
+/// A connection to another node's address leaves this node like a connection to the internet: masqueraded, through the uplink.
+async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
+    let mut entries = peer.entry.iter().filter_map(|entry| entry.rsplit_once('='));
+    let other = entries
+        .find(|(name, _)| *name != node)
+        .map(|(_, address)| address);
+    let targets = other.into_iter().chain(peer.egress.as_deref());
+    let results = targets.map(|target| async move {
+        let result = retry(EGRESS_PERIOD, || TcpStream::connect(target)).await;
+        (target.to_string(), result.err().unwrap_or_default())
+    });
+    join_all(results).await.into_iter().collect()
+}
+
+/// Returns only IPv4 addresses, so that each container counts once.
+async fn resolve(name: &str) -> Vec<SocketAddr> {
+    match timeout(TRY, lookup_host((name, PORT))).await {
+        Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),
+        // It is asked again, and missing in the end.
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+/// Reads the response of the test container at `address`.
+pub async fn ask(address: SocketAddr) -> Result<Source, String> {
+    retry(RETRY_PERIOD, || read(address)).await
+}
+
+async fn retry<T, F: Future<Output = std::io::Result<T>>>(
+    period: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, String> {
+    let deadline = Instant::now() + period;
+    let mut last = String::new();
+    while Instant::now() < deadline {
+        match timeout(TRY, attempt()).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => {
+                last = error.to_string();
+                sleep(LOOK).await;
+            }
+            Err(_) => last = "no answer".to_string(),
+        }
+    }
+    Err(last)
+}
+
+async fn read(address: SocketAddr) -> std::io::Result<Source> {
+    let mut stream = TcpStream::connect(address).await?;
+    let sent = stream.local_addr()?.ip();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await?;
+    match text.split_once('\n') {
+        Some((seen, rest)) if rest.len() == FILLING => Ok(Source {
+            sent,
+            seen: seen.parse().map_err(std::io::Error::other)?,
+        }),
+        _ => Err(std::io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[skep_sim_kernel::test]
+    async fn a_peer_that_starts_slowly_is_reached() {
+        let address = skep_sim::free_address();
+        let request = tokio::spawn(ask(address));
+        sleep(Duration::from_secs(3)).await;
+        let listener = TcpListener::bind(address).await.unwrap();
+        tokio::spawn(async move { answer(listener.accept().await.unwrap().0).await });
+        let source = request.await.unwrap().unwrap();
+        assert_eq!(source.seen, source.sent);
+    }
+}

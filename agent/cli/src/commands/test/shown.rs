@@ -1,0 +1,367 @@
+//! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their likely causes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use comfy_table::{Table, presets};
+use skep_network::core::paths::is_public;
+
+use super::peer::{ENCRYPTED, Found, PLAIN, Source};
+
+/// All that the test found. Nodes by host name.
+#[derive(Debug, Default)]
+pub struct Results {
+    pub nodes: Vec<String>,
+    pub found: Vec<Found>,
+    /// Nodes by the address of their container.
+    pub addresses: BTreeMap<String, String>,
+    /// Why the container of a node has not started.
+    pub unstarted: BTreeMap<String, String>,
+    pub entries: Vec<Entry>,
+    /// Whether the user has named a server outside of the swarm.
+    pub has_egress_target: bool,
+    /// What the managers know to be wrong with each node.
+    pub notes: BTreeMap<String, String>,
+}
+
+/// What came of connections to the published port of one node.
+#[derive(Debug)]
+pub struct Entry {
+    pub node: String,
+    pub address: String,
+    /// One for each connection; empty: it was answered.
+    pub errors: Vec<String>,
+    pub client: ClientAddress,
+}
+
+/// Whether a task saw its client's address. The worst result is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientAddress {
+    Kept,
+    Untested,
+    Replaced(IpAddr),
+}
+
+impl ClientAddress {
+    /// Judges a connection from the node that advertises `own` to the node that advertises `entry`.
+    pub fn of(source: Source, own: IpAddr, entry: IpAddr) -> Self {
+        let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
+        if entry == own {
+            // A node's own connections do not pass its uplink.
+            Self::Untested
+        } else if source.seen == source.sent || source.seen == own {
+            Self::Kept
+        } else if is_masqueraded {
+            Self::Untested
+        } else {
+            Self::Replaced(source.seen)
+        }
+    }
+}
+
+/// What is said of a way between two nodes.
+fn way(service: &str) -> &'static str {
+    if service == PLAIN {
+        "an overlay network"
+    } else {
+        "an encrypted network"
+    }
+}
+
+impl Results {
+    fn found(&self, node: &str, service: &str) -> Option<&Found> {
+        self.found
+            .iter()
+            .find(|found| found.node == node && found.service == service)
+    }
+
+    /// The nodes whose containers answered this node's.
+    fn reached(&self, found: &Found) -> BTreeSet<&str> {
+        let answered = found.tasks.iter().filter(|(_, error)| error.is_empty());
+        answered
+            .filter_map(|(address, _)| self.addresses.get(address).map(String::as_str))
+            .collect()
+    }
+
+    pub fn failures(&self) -> Vec<String> {
+        let mut failures = Vec::new();
+        for node in &self.nodes {
+            for service in [PLAIN, ENCRYPTED] {
+                match self.found(node, service) {
+                    Some(found) => self.failures_of(found, &mut failures),
+                    None => {
+                        let reason = self
+                            .unstarted
+                            .get(node)
+                            .map_or("it did not say anything", String::as_str);
+                        failures.push(format!("{node}: no container on {}: {reason}", way(service)));
+                    }
+                }
+            }
+        }
+        for entry in &self.entries {
+            if let ClientAddress::Replaced(seen) = entry.client {
+                failures.push(format!(
+                    "{}: tasks see clients of the published port {} as {seen}",
+                    entry.node, entry.address
+                ));
+            }
+            let failed: Vec<&String> = entry.errors.iter().filter(|error| !error.is_empty()).collect();
+            if let Some(error) = failed.first() {
+                failures.push(format!(
+                    "{}: {} of {} connections to the published port {} failed: {error}",
+                    entry.node,
+                    failed.len(),
+                    entry.errors.len(),
+                    entry.address
+                ));
+            }
+        }
+        failures
+    }
+
+    fn failures_of(&self, found: &Found, failures: &mut Vec<String>) {
+        let (node, way) = (&found.node, way(&found.service));
+        let reached = self.reached(found);
+        let named: BTreeMap<&str, &str> = found
+            .tasks
+            .iter()
+            .filter_map(|(address, error)| Some((self.addresses.get(address)?.as_str(), error.as_str())))
+            .collect();
+        for other in self
+            .nodes
+            .iter()
+            .filter(|other| !reached.contains(other.as_str()))
+        {
+            // One without a container has a line of its own.
+            if self.found(other, &found.service).is_some() {
+                let error = named
+                    .get(other.as_str())
+                    .copied()
+                    .unwrap_or("DNS does not know its container");
+                failures.push(format!("{node} does not reach {other} on {way}: {error}"));
+            }
+        }
+        for (target, error) in found.egress.iter().filter(|(_, error)| !error.is_empty()) {
+            failures.push(format!(
+                "{node}: its containers do not reach {target} outside of the node: {error}"
+            ));
+        }
+        let failed: Vec<&String> = found.vip.iter().filter(|error| !error.is_empty()).collect();
+        if let Some(error) = failed.first() {
+            let (count, all) = (failed.len(), found.vip.len());
+            failures.push(format!(
+                "{node}: {count} of {all} connections to a virtual IP on {way} failed: {error}"
+            ));
+        }
+    }
+
+    fn client_address(&self, node: &str) -> ClientAddress {
+        let entry = self.entries.iter().find(|entry| entry.node == node);
+        entry.map_or(ClientAddress::Untested, |entry| entry.client)
+    }
+
+    fn untested(&self) -> String {
+        let mut lines = vec!["not tested:".to_string()];
+        if !self.has_egress_target {
+            lines.push("  egress beyond the other nodes: name a server with --egress HOST:PORT".to_string());
+        }
+        let nodes = self.nodes.iter().map(String::as_str);
+        let nodes: Vec<&str> = nodes
+            .filter(|node| self.client_address(node) == ClientAddress::Untested)
+            .collect();
+        if !nodes.is_empty() {
+            lines.push(format!(
+                "  the client's address on {}: this needs a client on another host, with a known address",
+                nodes.join(", ")
+            ));
+        }
+        lines.push("  ports in host mode, and clients on other interfaces than the swarm's".to_string());
+        lines.join("\n")
+    }
+
+    fn row(&self, node: &str) -> [String; 8] {
+        let share = |good: usize, all: usize| format!("{good}/{all}");
+        let good = |errors: &[String]| errors.iter().filter(|error| error.is_empty()).count();
+        let reaches = |service: &str| {
+            let found = self.found(node, service);
+            share(
+                found.map_or(0, |found| self.reached(found).len()),
+                self.nodes.len(),
+            )
+        };
+        let vip = |service: &str| {
+            self.found(node, service).map_or_else(
+                || "-".to_string(),
+                |found| share(good(&found.vip), found.vip.len()),
+            )
+        };
+        let entry = self.entries.iter().find(|entry| entry.node == node);
+        let entry = entry.map_or_else(
+            || "-".to_string(),
+            |entry| share(good(&entry.errors), entry.errors.len()),
+        );
+        let client = match self.client_address(node) {
+            ClientAddress::Kept => "kept",
+            ClientAddress::Untested => "-",
+            ClientAddress::Replaced(_) => "lost",
+        };
+        let egress = match self.found(node, ENCRYPTED).map(|found| &found.egress) {
+            Some(egress) if !egress.is_empty() => share(
+                egress.values().filter(|error| error.is_empty()).count(),
+                egress.len(),
+            ),
+            _ => "-".to_string(),
+        };
+        [
+            node.to_string(),
+            reaches(PLAIN),
+            reaches(ENCRYPTED),
+            vip(PLAIN),
+            vip(ENCRYPTED),
+            entry,
+            client.to_string(),
+            egress,
+        ]
+    }
+}
+
+/// What the hosts know of it, and where to go on.
+fn reasons(notes: &BTreeMap<String, String>) -> String {
+    if notes.is_empty() {
+        return "the hosts' own tests of the network find nothing wrong: run sudo skep doctor on each host that is named above"
+            .to_string();
+    }
+    let reasons: Vec<String> = notes
+        .iter()
+        .map(|(node, note)| format!("  {node}: {note}"))
+        .collect();
+    let nodes: Vec<&str> = notes.keys().map(String::as_str).collect();
+    format!(
+        "what the hosts themselves find wrong:\n{}\nnext: run sudo skep doctor on {}",
+        reasons.join("\n"),
+        nodes.join(", ")
+    )
+}
+
+pub fn shown(results: &Results) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header([
+        "NODE",
+        "REACHES",
+        "ENCRYPTED",
+        "VIRTUAL IP",
+        "ENCRYPTED",
+        "PUBLISHED PORT",
+        "CLIENT ADDRESS",
+        "EGRESS",
+    ]);
+    for node in &results.nodes {
+        table.add_row(results.row(node));
+    }
+    let mut parts = vec![table.trim_fmt(), results.untested()];
+    let failures = results.failures();
+    if failures.is_empty() {
+        parts.push("all tests passed".to_string());
+        return parts.join("\n\n");
+    }
+    parts.push(failures.join("\n"));
+    parts.push(reasons(&results.notes));
+    parts.join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn results(broken: &[(&str, &str)]) -> Results {
+        let nodes = ["a", "b", "c"];
+        let found = [PLAIN, ENCRYPTED].into_iter().flat_map(|service| {
+            nodes.iter().map(move |node| Found {
+                service: service.to_string(),
+                node: node.to_string(),
+                tasks: nodes
+                    .iter()
+                    .map(|other| {
+                        let fails = service == PLAIN && broken.contains(&(*node, *other));
+                        (
+                            format!("{service}.{other}"),
+                            if fails { "no answer" } else { "" }.to_string(),
+                        )
+                    })
+                    .collect(),
+                vip: vec![String::new(); 3],
+                egress: BTreeMap::new(),
+            })
+        });
+        Results {
+            nodes: nodes.map(String::from).to_vec(),
+            found: found.collect(),
+            addresses: [PLAIN, ENCRYPTED]
+                .iter()
+                .flat_map(|service| nodes.map(|node| (format!("{service}.{node}"), node.to_string())))
+                .collect(),
+            ..Results::default()
+        }
+    }
+
+    #[test]
+    fn a_good_network_is_one_line_a_node() {
+        let text = shown(&results(&[]));
+        assert!(
+            text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn lost_client_addresses_and_broken_egress_are_failures() {
+        let [own, entry] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let mut results = results(&[]);
+        for (node, seen) in [("a", own), ("b", entry), ("c", [203, 0, 113, 1].into())] {
+            results.entries.push(Entry {
+                node: node.to_string(),
+                address: "10.0.0.2:80".to_string(),
+                errors: Vec::new(),
+                client: ClientAddress::of(Source { sent: own, seen }, own, entry),
+            });
+        }
+        results.found[3]
+            .egress
+            .insert("example.com:443".into(), "no answer".into());
+        assert_eq!(
+            results.failures(),
+            [
+                "a: its containers do not reach example.com:443 outside of the node: no answer",
+                "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
+            ]
+        );
+        assert!(shown(&results).contains("the client's address on c:"));
+    }
+
+    #[test]
+    fn what_fails_is_said_with_its_likely_cause() {
+        let mut results = results(&[("a", "b")]);
+        results
+            .found
+            .retain(|found| found.node != "c" || found.service == PLAIN);
+        results
+            .unstarted
+            .insert("c".to_string(), "no suitable node".to_string());
+        assert_eq!(
+            results.failures(),
+            [
+                "a does not reach b on an overlay network: no answer",
+                "c: no container on an encrypted network: no suitable node"
+            ]
+        );
+        assert!(shown(&results).contains("own tests of the network find nothing wrong"));
+        let closed = "b does not receive UDP 4789 from a".to_string();
+        results.notes = BTreeMap::from([("b".to_string(), closed)]);
+        assert!(
+            shown(&results)
+                .ends_with("  b: b does not receive UDP 4789 from a\nnext: run sudo skep doctor on b")
+        );
+    }
+}

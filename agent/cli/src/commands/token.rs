@@ -1,0 +1,89 @@
+//! `skep swarm token`: creates, lists and revokes join tokens that expire (`--expires`) or work for a limited number of nodes
+//! (`--uses`). `control/src/api/join_tokens.rs` validates the values.
+
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::output::Output;
+use skep_client::{ask, escape, tell};
+use skep_host::say;
+
+use super::show;
+
+const PAGE: &str = "swarm/tokens";
+
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create a join token for workers
+    Worker(Limits),
+    /// Create a join token for managers
+    Manager(Limits),
+    /// List the tokens that are valid
+    Ls(Output),
+    /// Revoke tokens; nodes that joined with them stay
+    Rm {
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Limits {
+    /// How many nodes may join with it [default: any number]
+    #[arg(long, value_name = "NUMBER")]
+    uses: Option<u32>,
+    /// Time until it expires, such as 90m or 24h [default: never]
+    #[arg(long, value_name = "DURATION")]
+    expires: Option<String>,
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
+    match command {
+        TokenCommand::Worker(limits) => create("worker", &limits).await,
+        TokenCommand::Manager(limits) => create("manager", &limits).await,
+        TokenCommand::Ls(output) => {
+            let tokens = ask(PAGE).await?;
+            output.output.print(&tokens, show::join_tokens)
+        }
+        TokenCommand::Rm { ids } => {
+            for id in ids {
+                tell(Method::DELETE, &format!("{PAGE}/{}", escape(&id)), None).await?;
+                say!("{id}");
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn create(role: &str, limits: &Limits) -> anyhow::Result<()> {
+    let body = json!({"role": role, "uses": limits.uses, "expires": limits.expires});
+    let made = tell(Method::POST, PAGE, Some(&body)).await?;
+    say!("{}", instructions(role, &made));
+    Ok(())
+}
+
+/// In the words of `docker swarm join-token`.
+fn instructions(role: &str, made: &Value) -> String {
+    let fact = |key: &str| made[key].as_str().unwrap_or_default();
+    format!(
+        "To add a {role} to this swarm, run the following command:\n\n    docker swarm join --token {} {}\n",
+        fact("token"),
+        fact("address")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_can_be_copied() {
+        let made = json!({"id": "t", "token": "SWMTKN-1-a-b", "address": "192.0.2.1:2377"});
+        assert!(
+            instructions("worker", &made)
+                .contains("\n    docker swarm join --token SWMTKN-1-a-b 192.0.2.1:2377\n")
+        );
+    }
+}

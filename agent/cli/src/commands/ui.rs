@@ -1,0 +1,149 @@
+//! `skep ui`: prints a link to the live page (Skep's web UI), with hints about certificates and SSH. `skep ui on` and `off` switch the
+//! page on and off.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::json::text;
+use skep_client::{escape, tell};
+use skep_host::{say, say_error};
+use tokio::time::{Instant, sleep};
+
+/// How long the page may take to come up.
+const START: Duration = Duration::from_secs(10);
+const LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Options {
+    #[command(subcommand)]
+    command: Option<UiCommand>,
+    #[command(flatten)]
+    link: Link,
+}
+
+#[derive(Debug, Args)]
+pub struct Link {
+    /// How long the link works
+    #[arg(long = "for", value_name = "DURATION", default_value = "8h")]
+    time: String,
+    /// Let whoever has the link change the number of tasks and the image of services
+    #[arg(long)]
+    allow_changes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UiCommand {
+    /// Have every manager serve the live page
+    On {
+        /// Address and port, e.g. 0.0.0.0:2378 for all addresses of each manager [default: 127.0.0.1:2378]
+        #[arg(long, value_name = "ADDRESS[:PORT]")]
+        listen: Option<String>,
+        /// Allow links that can change services
+        #[arg(long)]
+        allow_changes: bool,
+    },
+    /// Serve it no longer; links that were printed are invalid from now on
+    Off,
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    match options.command {
+        None => {
+            let link = link(&options.link.time, options.link.allow_changes).await?;
+            print(&link, &options.link);
+        }
+        Some(UiCommand::Off) => {
+            tell(Method::POST, "ui", Some(&json!({}))).await?;
+            say!("the live page is off");
+        }
+        Some(UiCommand::On {
+            listen,
+            allow_changes,
+        }) => {
+            let body = json!({"listen": listen.unwrap_or_default(), "allow_changes": allow_changes});
+            tell(Method::POST, "ui", Some(&body)).await?;
+            served().await?;
+            say!("every manager serves the live page: 'skep ui' prints a link to it");
+        }
+    }
+    Ok(())
+}
+
+async fn link(time: &str, can_change: bool) -> anyhow::Result<Value> {
+    let kind = if can_change { "change" } else { "read" };
+    tell(Method::POST, &format!("ui/link/{}/{kind}", escape(time)), None).await
+}
+
+/// Waits until this node does. What keeps it from that is an error.
+async fn served() -> anyhow::Result<()> {
+    let end = Instant::now() + START;
+    loop {
+        let stand = skep_client::ask("ui").await?;
+        match (&stand["problem"], stand["is_served"].as_bool()) {
+            (_, Some(true)) => return Ok(()),
+            (Value::String(problem), _) => bail!("{problem}"),
+            _ if Instant::now() > end => bail!("this node does not serve the page yet: see 'skep status'"),
+            _ => sleep(LOOK).await,
+        }
+    }
+}
+
+/// Only the link goes to the standard output, so that scripts can use it.
+fn print(link: &Value, asked: &Link) {
+    say!("{}", text(&link["link"]));
+    say_error!("\n{}", hints(link, asked));
+}
+
+fn hints(link: &Value, asked: &Link) -> String {
+    let (listen, node) = (text(&link["listen"]), text(&link["node"]));
+    let port = listen.rsplit(':').next().unwrap_or_default();
+    let right = match asked.allow_changes {
+        true => "Whoever has it can scale and update services.",
+        false => "It is for reading only.",
+    };
+    let tunnel = match link["is_local"].as_bool() {
+        Some(true) => format!(
+            "\nThe page is served on this host only. To open it elsewhere, first run this there:\n\n    ssh -N -L {port}:{listen} {node}\n"
+        ),
+        _ => String::new(),
+    };
+    let certificate = match link["fingerprint"].as_str() {
+        Some(fingerprint) => format!(
+            "\nThe browser will say that it does not know the certificate. Accept it if its SHA-256 fingerprint is\n{fingerprint}"
+        ),
+        None => "The page has a certificate of the gateway.".to_string(),
+    };
+    format!(
+        "The link works for {}. {right}\n{tunnel}{certificate}",
+        asked.time
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_page_comes_with_its_tunnel() {
+        let asked = Link {
+            time: "8h".to_string(),
+            allow_changes: false,
+        };
+        let link = |is_local| json!({"listen": "127.0.0.1:2378", "node": "192.0.2.1", "is_local": is_local, "fingerprint": "AB:CD"});
+        let shown = hints(&link(true), &asked);
+        assert!(
+            shown.contains("\n    ssh -N -L 2378:127.0.0.1:2378 192.0.2.1\n"),
+            "{shown}"
+        );
+        assert!(shown.contains("for 8h. It is for reading only.") && shown.ends_with("\nAB:CD"));
+        assert!(!hints(&link(false), &asked).contains("ssh"));
+        let known = hints(&json!({"fingerprint": null, "is_local": false}), &asked);
+        assert!(!known.contains("fingerprint"), "{known}");
+    }
+}

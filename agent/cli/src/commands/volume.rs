@@ -1,0 +1,268 @@
+//! `skep volume`: lists, inspects, moves, copies, saves, restores and removes volumes on all nodes. `docker volume` covers only one node.
+
+mod backups;
+mod choose;
+mod jobs;
+mod moving;
+mod render;
+mod replication;
+mod repository;
+mod unpack;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+use skep_client::json::{list, text};
+use skep_client::output::Output;
+use skep_client::{ask, escape, tell};
+use skep_host::logging::{self, Log};
+use skep_host::say;
+use skep_model::{SECOND, VolumeJobKind};
+use skep_volume::backups::worker;
+use skep_volume::freezer;
+use skep_volume::leases::watchdog;
+
+use super::show::rows_of;
+use super::stats::bytes;
+
+#[derive(Debug, Subcommand)]
+pub enum VolumeCommand {
+    /// List the volumes of all nodes: their sizes, their services, the age of their copies and backups, and why they have none or cannot be moved
+    Ls(Output),
+    /// Describe a volume as Docker does, on each node that has one of this name
+    Inspect { volume: String },
+    /// Remove a volume with its data. Unlike after `docker volume rm`, its backups are not restored automatically
+    Rm {
+        volume: String,
+        /// Name or id of the node; needed if several have a volume of this name
+        #[arg(long)]
+        node: Option<String>,
+    },
+    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only for the last changes
+    Move(moving::MoveOptions),
+    /// List the moves that are under way, and the last ones
+    Moves(Output),
+    /// End a move, a backup, a restore or a test. The data and its tasks stay where they were
+    Cancel {
+        #[arg(required_unless_present = "all")]
+        volume: Option<String>,
+        /// End all moves and jobs
+        #[arg(long, conflicts_with = "volume")]
+        all: bool,
+    },
+    /// Choose the data for a volume whose tasks wait: that of a node, the copy, a backup, or none
+    Choose(choose::ChooseOptions),
+    /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No data is removed
+    Forget { volume: String },
+    /// Keep a copy of each volume on another node, or show the copies
+    Replication(replication::ReplicationOptions),
+    /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest writes are lost
+    Failover(replication::FailoverOptions),
+    /// Get the data out of a copy that this host has, when its swarm is lost
+    Unpack(unpack::UnpackOptions),
+    /// Set or show where backups go. From then on, the volumes of all services are saved on a schedule
+    Repository(repository::RepositoryOptions),
+    /// Confirm that you keep the password of the backups outside of the swarm, by entering it
+    Password {
+        /// Add a new password, because the old one is lost
+        #[arg(long)]
+        new: bool,
+        /// Read the password from a file
+        #[arg(long, value_name = "FILE", conflicts_with = "new")]
+        password_file: Option<PathBuf>,
+    },
+    /// Make a backup of a volume now, together with the other volumes of its tasks
+    Backup(backups::Which),
+    /// List the backups in the repository
+    Backups {
+        volume: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Replace a volume's data with a backup or an earlier copy, and restart its tasks. The present data is kept under a new name
+    Restore {
+        #[command(flatten)]
+        which: backups::Which,
+        #[command(flatten)]
+        choice: backups::Choice,
+        /// Restore only this volume, and not the other volumes of its tasks
+        #[arg(long)]
+        only: bool,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Check a backup: start the service's image on a copy of it, without a network. The service is not touched
+    Test {
+        #[command(flatten)]
+        which: backups::Which,
+        #[command(flatten)]
+        choice: backups::Choice,
+    },
+    /// Remove old backups now. Skep also does that once a day
+    Prune,
+    /// List the backups, restores and tests that are under way, and the last ones
+    Jobs(Output),
+    /// Work on the repository of backups; started by the agent
+    #[command(hide = true)]
+    Work,
+    /// Send, receive or measure the contents of volumes; started by the agent
+    #[command(hide = true)]
+    Transfer(Log),
+    /// Renew the leases of volumes, and freeze tasks whose lease has run out; started by the agent
+    #[command(hide = true)]
+    Watchdog { state_dir: PathBuf, run_dir: PathBuf },
+    /// Freeze containers for a backup or a copy; started by the agent
+    #[command(hide = true)]
+    Freeze {
+        milliseconds: u64,
+        freezer_files: Vec<PathBuf>,
+    },
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
+    match command {
+        VolumeCommand::Ls(output) => {
+            let volumes = ask("volumes").await?;
+            output.output.print(volumes, table)?;
+        }
+        VolumeCommand::Inspect { volume } => {
+            let found = ask(&format!("volumes/{}", escape(&volume))).await?;
+            say!("{}", serde_json::to_string_pretty(&found)?);
+        }
+        VolumeCommand::Rm { volume, node } => {
+            let at = node.map(|node| format!("?node={}", escape(&node)));
+            let path = format!("volumes/{}{}", escape(&volume), at.unwrap_or_default());
+            let removed = tell(Method::DELETE, &path, None).await?;
+            say!("{volume} was removed from {}", text(&removed["node"]));
+        }
+        VolumeCommand::Move(options) => moving::start(options).await?,
+        VolumeCommand::Moves(output) => output.output.print(moving::all().await?, render::moves)?,
+        VolumeCommand::Cancel { volume, .. } => {
+            let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
+            // A job that cannot be cancelled must not keep the moves from ending.
+            let has_moves = moving::cancel(volume).await?;
+            let has_jobs = jobs::cancel(volume).await?;
+            anyhow::ensure!(
+                has_moves || has_jobs,
+                "no such move or job is under way: see 'skep volume moves' and 'skep volume jobs'"
+            );
+        }
+        VolumeCommand::Choose(options) => choose::run(options).await?,
+        VolumeCommand::Replication(options) => replication::run(options).await?,
+        VolumeCommand::Failover(options) => replication::fail_over(options).await?,
+        VolumeCommand::Watchdog { state_dir, run_dir } => watchdog::run(&state_dir, &run_dir).await?,
+        VolumeCommand::Unpack(options) => unpack::run(options).await?,
+        VolumeCommand::Repository(options) => repository::run(options).await?,
+        VolumeCommand::Password { new, password_file } => {
+            repository::password(new, password_file.as_deref()).await?
+        }
+        VolumeCommand::Backup(which) => backups::save(which).await?,
+        VolumeCommand::Backups { volume, output } => output
+            .output
+            .print(backups::all(volume.as_deref()).await?, backups::shown)?,
+        VolumeCommand::Restore {
+            which,
+            choice,
+            only,
+            yes,
+        } => backups::restore(which, choice, only, yes).await?,
+        VolumeCommand::Test { which, choice } => backups::test(which, choice).await?,
+        VolumeCommand::Prune => jobs::run(VolumeJobKind::Prune, None, jobs::Origin::default(), false).await?,
+        VolumeCommand::Jobs(output) => output.output.print(jobs::all().await?, jobs::shown)?,
+        VolumeCommand::Work => worker::run().await?,
+        VolumeCommand::Transfer(log) => {
+            logging::begin(&log)?;
+            skep_storage::worker::serve_transfer().await?;
+        }
+        VolumeCommand::Freeze {
+            milliseconds,
+            freezer_files,
+        } => freezer::guard(Duration::from_millis(milliseconds), &freezer_files).await?,
+        VolumeCommand::Forget { volume } => {
+            let path = format!("volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
+            let forgotten = tell(Method::DELETE, &path, None).await?;
+            say!(
+                "new services no longer look for {volume} on {}",
+                text(&forgotten["node"])
+            );
+        }
+    }
+    Ok(())
+}
+
+fn notes(row: &Value) -> Vec<String> {
+    let moving = match (row["moving_to"].as_str(), row["failed_precondition"].as_str()) {
+        (Some(node), _) => Some(format!("moving to {node}")),
+        (None, reason) => reason.map(|reason| format!("cannot move: {reason}")),
+    };
+    let saving = match (row["not_covered"].as_str(), row["backup_error"].as_str()) {
+        _ if row["is_retained"] == true => {
+            Some("data that a move, a fail-over or a restore has retained".to_string())
+        }
+        (Some(reason), _) => Some(format!("no backups: {reason}")),
+        (None, error) => error.map(|error| format!("the last backup failed: {error}")),
+    };
+    let (copy, seconds) = (&row["copy"], |key: &str| row["copy"][key].as_i64().unwrap_or(0));
+    let copying = match (copy["trouble"].as_str(), copy["at"].is_null()) {
+        (Some(reason), true) => Some(format!("no copy: {reason}")),
+        (Some(reason), false) => Some(reason.to_string()),
+        (None, _) => replication::slowness(seconds("every"), seconds("real_interval")),
+    };
+    moving.into_iter().chain(copying).chain(saving).collect()
+}
+
+fn table(mut response: Value) -> String {
+    for row in response["volumes"].as_array_mut().into_iter().flatten() {
+        let services: Vec<String> = list(&row["services"]).iter().map(text).collect();
+        row["services"] = json!(if services.is_empty() {
+            "-".to_string()
+        } else {
+            services.join(", ")
+        });
+        row["size"] = json!(row["bytes"].as_u64().map_or("-".to_string(), bytes));
+        let age = |at: i64| format!("{} ago", replication::since(at.saturating_mul(SECOND)));
+        let on_node = |at: i64| format!("{} on {}", age(at), text(&row["copy"]["node"]));
+        let copied = row["copy"]["at"].as_i64().map_or("-".to_string(), on_node);
+        row["copied"] = json!(copied);
+        row["backup"] = json!(row["backup_at"].as_i64().map_or("-".to_string(), age));
+        row["note"] = json!(notes(row).join("; "));
+    }
+    let header = [
+        "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "COPY", "BACKUP", "NOTE",
+    ];
+    let keys = [
+        "node", "name", "driver", "size", "services", "copied", "backup", "note",
+    ];
+    let shown = rows_of(&response["volumes"], &header, &keys);
+    let shown = shown.unwrap_or_else(|| "no node has a volume".to_string());
+    let silent: Vec<String> = list(&response["silent"]).iter().map(text).collect();
+    match silent.as_slice() {
+        [] => shown,
+        silent => format!("{shown}\n\nno answer from {}", silent.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_uses_a_volume_and_who_is_silent() {
+        let volume = json!({"node": "n1", "name": "data", "driver": "local", "created": "2026", "services": ["db", "web"]});
+        let shown = table(json!({"volumes": [volume], "silent": ["n3"]}));
+        assert!(
+            shown.contains("db, web") && shown.ends_with("no answer from n3"),
+            "{shown}"
+        );
+        assert_eq!(
+            table(json!({"volumes": [], "silent": []})),
+            "no node has a volume"
+        );
+    }
+}

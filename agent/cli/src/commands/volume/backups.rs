@@ -1,0 +1,343 @@
+//! `skep volume backup`, `backups`, `restore` and `test`. Chooses the backup for a time, and says what a restore will do.
+
+use anyhow::{Context, ensure};
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use jiff::tz::TimeZone;
+use skep_client::prompt::confirm;
+use skep_host::{say, say_error};
+use skep_model::{SECOND, VolumeJobKind};
+use skep_storage::backups::Backup;
+use skep_volume::replication::requests::{Nearest, Request as ReplicationRequest};
+use skep_volume::requests::{Request, Site};
+
+use super::jobs::{self, Origin, request};
+use super::replication;
+use crate::commands::show::table;
+use crate::commands::stats::bytes;
+
+/// A backup may be this far ahead of this host's clock.
+const MAX_CLOCK_SKEW_S: i64 = 300;
+
+#[derive(Debug, clap::Args)]
+pub struct Which {
+    /// The name of a volume, or a folder that the label skep.volume.folders names
+    volume: String,
+    /// The volume's node; needed if several nodes have a volume of that name, or if no task uses it
+    #[arg(long)]
+    node: Option<String>,
+    /// Start the job, and do not wait for it
+    #[arg(short, long)]
+    detach: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Choice {
+    /// Take the last copy or backup up to this time, such as 2026-12-23T14:05. Without an offset, the time is in this host's zone
+    /// [default: the newest backup]
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Take the backup with this id, even if it is from another node
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
+}
+
+impl Which {
+    fn volume(&self) -> &str {
+        self.volume.trim_end_matches('/')
+    }
+
+    async fn site(&self) -> anyhow::Result<Site> {
+        request(Request::Locate {
+            volume: self.volume().to_string(),
+            node: self.node.clone(),
+        })
+        .await
+    }
+}
+
+pub async fn save(which: Which) -> anyhow::Result<()> {
+    jobs::run(
+        VolumeJobKind::Backup,
+        Some(&which.site().await?),
+        Origin::default(),
+        which.detach,
+    )
+    .await
+}
+
+/// The backups of one volume, or all of them.
+pub async fn all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
+    say_error!("reading the repository");
+    let mut backups: Vec<Backup> = request(Request::Backups).await?;
+    let volume = volume.map(|volume| volume.trim_end_matches('/'));
+    backups.retain(|backup| volume.is_none_or(|volume| backup.volumes.iter().any(|name| name == volume)));
+    Ok(backups)
+}
+
+pub fn shown(backups: Vec<Backup>) -> String {
+    if backups.is_empty() {
+        return "there is no such backup".to_string();
+    }
+    let mut shown = table(&["ID", "TIME", "NODE", "VOLUMES", "SIZE", "ADDED"]);
+    for backup in backups {
+        let (id, volumes) = (backup.short_id().to_string(), backup.volumes.join(", "));
+        shown.add_row([
+            id,
+            local(backup.at),
+            backup.node,
+            volumes,
+            bytes(backup.bytes),
+            bytes(backup.added_bytes),
+        ]);
+    }
+    shown.to_string()
+}
+
+/// The backup whose id begins with this text.
+pub fn with_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a Backup>> {
+    let mut found = backups.iter().filter(|backup| backup.id.starts_with(id));
+    let first = found.next();
+    ensure!(
+        found.next().is_none(),
+        "the ids of several backups begin with {id:?}"
+    );
+    Ok(first)
+}
+
+/// The backups of the volume with this id, oldest first. Another swarm's count only from before this swarm saved the volume, so a
+/// restore drill's do not. Backups from the future never count.
+pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
+    let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
+    let mut own: Vec<&Backup> = oldest_first
+        .iter()
+        .filter(|backup| backup.has(id) && backup.at <= limit)
+        .collect();
+    let since = own
+        .iter()
+        .find(|backup| backup.swarm == swarm)
+        .map_or(i64::MAX, |backup| backup.at);
+    own.retain(|backup| backup.swarm == swarm || backup.at < since);
+    own
+}
+
+pub fn show(backup: &Backup, own_swarm: &str) {
+    let (id, when, old) = (backup.short_id(), local(backup.at), replication::since(backup.at));
+    let swarm = if backup.swarm == own_swarm {
+        ""
+    } else {
+        " in another swarm"
+    };
+    say!(
+        "Backup {id} of {when} ({old} old, {}) was made on {}{swarm}.",
+        bytes(backup.bytes),
+        backup.node
+    );
+}
+
+/// Finds and shows the backup. The site keeps only the volumes that the backup has.
+async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> {
+    let at = choice
+        .at
+        .as_deref()
+        .map(|text| parse_time(text, &TimeZone::system()))
+        .transpose()?;
+    let (volume, mut site) = (which.volume(), which.site().await?);
+    let backups = all(Some(volume)).await?;
+    let found = match &choice.backup {
+        Some(id) => with_id(&backups, id)?,
+        None => nearest(of_volume(&backups, &site.id, &site.swarm), at),
+    };
+    let backup = found.with_context(|| {
+        format!(
+            "{volume} on {} has no such backup. 'skep volume backups' also lists those of other volumes of that name: choose one with --backup",
+            site.node
+        )
+    })?;
+    show(backup, &site.swarm);
+    if at.is_some_and(|at| backup.at > at) {
+        say!("This is the oldest backup. It is newer than the time that you gave.");
+    }
+    site.volumes.retain(|volume| backup.volumes.contains(volume));
+    Ok((
+        site,
+        Origin {
+            backup: backup.id.clone(),
+            backup_at: backup.at,
+            recovery_point: None,
+        },
+    ))
+}
+
+/// The last backup up to a time, because people give the time at which the data was still good. If all are newer, the first one.
+fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
+    let before = oldest_first
+        .iter()
+        .rfind(|backup| at.is_none_or(|at| backup.at <= at));
+    before.or(oldest_first.first()).copied()
+}
+
+/// The last nanosecond of the second that the text names, or of the day if it has only a date.
+pub fn parse_time(text: &str, zone: &TimeZone) -> anyhow::Result<i64> {
+    let civil = match text.contains(':') {
+        true => text.parse::<DateTime>(),
+        false => text.parse::<Date>().map(|date| date.at(23, 59, 59, 0)),
+    };
+    let time = text
+        .parse::<Timestamp>()
+        .or_else(|_| zone.to_timestamp(civil?))
+        .ok();
+    let nanos = time.and_then(|time| time.as_second().checked_mul(SECOND)?.checked_add(SECOND - 1));
+    nanos.with_context(|| format!("{text:?} is not a time such as 2026-12-23T14:05"))
+}
+
+pub fn local(nanos: i64) -> String {
+    let time = Timestamp::from_nanosecond(nanos.into()).unwrap_or_default();
+    time.to_zoned_datetime(TimeZone::system())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string()
+}
+
+/// Finds and shows the copy's recovery point for `--at`.
+async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Site, Origin)>> {
+    let Some(text) = &choice.at else { return Ok(None) };
+    let (at, mut site) = (parse_time(text, &TimeZone::system())?, which.site().await?);
+    let (node_id, volume) = (site.node_id.clone(), which.volume().to_string());
+    let found: Option<Nearest> =
+        replication::request(ReplicationRequest::Nearest { node_id, volume, at }).await?;
+    Ok(found.map(
+        |Nearest {
+             recovery_point,
+             known_at,
+             standby,
+             volumes,
+         }| {
+            say!(
+                "The copy on {standby} has the data of {} ({} old).",
+                local(known_at),
+                replication::since(known_at)
+            );
+            site.volumes = volumes;
+            (
+                site,
+                Origin {
+                    recovery_point: Some(recovery_point),
+                    ..Origin::default()
+                },
+            )
+        },
+    ))
+}
+
+/// A time in the future would choose the newest data, which has the very mistake that the user wants to undo.
+fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
+    // A date alone stands for the end of its day, so today's date is allowed.
+    let slack = if text.contains(':') { 60 } else { 24 * 3600 };
+    let clock = now
+        .to_zoned_datetime(zone.clone())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string();
+    ensure!(
+        parse_time(text, zone)? / SECOND < now.as_second() + slack,
+        "{text} is in the future: this host's time is {clock}"
+    );
+    Ok(())
+}
+
+pub async fn restore(which: Which, choice: Choice, only: bool, yes: bool) -> anyhow::Result<()> {
+    if let Some(text) = &choice.at {
+        ensure_past(text, &TimeZone::system(), Timestamp::now())?;
+    }
+    let (mut site, origin) = match find_recovery_point(&which, &choice).await? {
+        Some(found) => found,
+        None => find(&which, &choice).await?,
+    };
+    site.volumes.retain(|volume| !only || volume == which.volume());
+    say!(
+        "It replaces the data of {} on {}.",
+        site.volumes.join(", "),
+        site.node
+    );
+    if !site.services.is_empty() {
+        let services = Vec::from_iter(site.services.iter().cloned()).join(", ");
+        say!("When the data has been fetched, these services stop there and start again: {services}");
+    }
+    say!(
+        "The present data is kept on {} under a new name, until you remove it.",
+        site.node
+    );
+    confirm(yes, "Restore this data?")?;
+    jobs::run(VolumeJobKind::Restore, Some(&site), origin, which.detach).await
+}
+
+pub async fn test(which: Which, choice: Choice) -> anyhow::Result<()> {
+    let (site, origin) = find(&which, &choice).await?;
+    jobs::run(VolumeJobKind::Test, Some(&site), origin, which.detach).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_chooses_the_last_backup_up_to_it() {
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let parse = |text: &str| parse_time(text, &zone).unwrap();
+        let backups = ["2026-12-22T03:00Z", "2026-12-23T03:00Z", "2026-12-23T13:06Z"].map(|text| Backup {
+            at: parse(text),
+            ..Backup::default()
+        });
+        let chosen = |text: Option<&str>| {
+            let found = nearest(backups.iter().collect(), text.map(parse));
+            backups.iter().position(|backup| Some(backup) == found).unwrap()
+        };
+        let times = [
+            None,
+            Some("2026-12-23T14:05"),
+            Some("2026-12-23T14:06"),
+            Some("2026-12-23"),
+            Some("2020-01-01"),
+        ];
+        assert_eq!(times.map(chosen), [2, 1, 2, 2, 0]);
+        assert!(parse_time("yesterday", &zone).is_err());
+    }
+
+    #[test]
+    fn drills_and_planted_backups_are_not_the_volumes() {
+        let backups = [
+            ("lost", "db", 1),
+            ("own", "db", 2),
+            ("own", "other", 3),
+            ("drill", "db", 4),
+            ("own", "db", i64::MAX),
+        ];
+        let backups = backups.map(|(swarm, id, at)| Backup {
+            at,
+            swarm: swarm.to_string(),
+            identities: vec![skep_storage::backups::Identity {
+                id: id.to_string(),
+                ..Default::default()
+            }],
+            ..Backup::default()
+        });
+        assert_eq!(of_volume(&backups, "db", "own"), [&backups[0], &backups[1]]);
+    }
+
+    #[test]
+    fn a_time_in_the_future_is_refused() {
+        let (zone, now) = (
+            TimeZone::fixed(jiff::tz::offset(1)),
+            "2026-12-23T13:00Z".parse().unwrap(),
+        );
+        let times = [
+            "2026-12-23T14:00",
+            "2026-12-23",
+            "2026-12-23T14:00Z",
+            "2026-12-24",
+        ];
+        assert_eq!(
+            times.map(|text| ensure_past(text, &zone, now).is_ok()),
+            [true, true, false, false]
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! `skep volume choose`: shows the candidates for a volume's data, and chooses one.
+
+use anyhow::{Context, bail};
+use skep_client::prompt::confirm;
+use skep_host::say;
+use skep_model::BackupRef;
+use skep_orchestrator::volume::records::choice::Choice;
+use skep_volume::identity::requests::{Choose, Description};
+use skep_volume::requests::Request;
+
+use super::backups;
+use super::jobs::request;
+
+#[derive(Debug, clap::Args)]
+pub struct ChooseOptions {
+    /// The volume's name, or its id if several volumes have that name
+    volume: String,
+    /// node:NODE, copy, backup, backup:ID or empty. Without it, the candidates are listed
+    candidate: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
+    let reference = options.volume.trim_end_matches('/').to_string();
+    let volume: Description = request(Request::DescribeVolume(reference)).await?;
+    if let Some(problem) = &volume.problem {
+        say!("Tasks wait: {problem}.");
+    }
+    let Some(candidate) = options.candidate else {
+        say!(
+            "The candidates for {}:\n  {}",
+            volume.name,
+            volume.candidates.join("\n  ")
+        );
+        return Ok(());
+    };
+    let choice = match candidate.split_once(':') {
+        Some(("node", node)) => Choice::Node(node.to_string()),
+        Some(("backup", id)) => find_backup(&volume, Some(id)).await?,
+        None if candidate == "backup" => find_backup(&volume, None).await?,
+        None if candidate == "copy" => Choice::Copy,
+        None if candidate == "empty" => Choice::Empty,
+        _ => bail!("{candidate:?} is not a candidate: give node:NODE, copy, backup, backup:ID or empty"),
+    };
+    let names = volume.together.join(", ");
+    let progress = match &choice {
+        Choice::Node(node) => {
+            say!("Tasks go on with the data that {node} has for {names}.");
+            "docker service ps"
+        }
+        Choice::Copy => {
+            say!("Tasks go on with the copy of {names}. Writes since the copy are missing there.");
+            "skep volume jobs' or 'skep volume moves"
+        }
+        Choice::Backup(..) => {
+            say!("Tasks go on with this backup of {names}. Writes since the backup are missing there.");
+            "docker service ps"
+        }
+        Choice::Empty => {
+            say!(
+                "Tasks start without the data of {names}, and earlier backups are no longer restored automatically."
+            );
+            "docker service ps"
+        }
+    };
+    say!("No data is deleted: a node keeps what it replaces under a new name.");
+    confirm(options.yes, "Go on?")?;
+    let Description { id, generation, .. } = volume;
+    request::<()>(Request::ChooseVolume(Choose {
+        id,
+        generation,
+        choice,
+    }))
+    .await?;
+    say!("The choice is stored. '{progress}' shows the progress.");
+    Ok(())
+}
+
+/// Without an id: the recorded backup, or else the volume's newest one in the repository.
+async fn find_backup(volume: &Description, id: Option<&str>) -> anyhow::Result<Choice> {
+    let all = backups::all(Some(&volume.name)).await?;
+    let found = match id.or(volume.backup.as_ref().map(|backup| backup.id.as_str())) {
+        Some(id) => backups::with_id(&all, id)?,
+        None => backups::of_volume(&all, &volume.id, &volume.swarm).pop(),
+    };
+    let backup =
+        found.with_context(|| format!("{} has no such backup: see 'skep volume backups'", volume.name))?;
+    backups::show(backup, &volume.swarm);
+    let reference = BackupRef {
+        id: backup.id.clone(),
+        at: backup.at,
+        ..BackupRef::default()
+    };
+    Ok(Choice::Backup(reference, backup.volumes.clone()))
+}

@@ -1,0 +1,187 @@
+//! Starts a backup, a restore or the like, and follows its progress. Also `skep volume jobs`. The managers store each job, so it goes on
+//! when the command ends.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use skep_client::post_slowly;
+use skep_host::time::time;
+use skep_host::{say, say_error};
+use skep_model::{RecoveryPoint, VolumeJobKind};
+use skep_volume::requests::{JobRow, Request, Site};
+use tokio::time::{Instant, sleep};
+
+use crate::commands::show::table;
+use crate::commands::stats::bytes;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a command waits for a manager that does not answer.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
+    let response = post_slowly("backups", json!(request).to_string().into()).await?;
+    serde_json::from_slice(&response).context("read the agent's answer")
+}
+
+pub async fn all() -> anyhow::Result<Vec<JobRow>> {
+    request(Request::Jobs).await
+}
+
+/// Where a restore or a test takes its data from: a backup's id, or a copy.
+#[derive(Clone, Default)]
+pub struct Origin {
+    pub backup: String,
+    /// The time of that backup, in nanoseconds since 1970.
+    pub backup_at: i64,
+    pub recovery_point: Option<RecoveryPoint>,
+}
+
+/// Starts a job on the site's volumes, or on the repository if there is no site. An earlier job on these volumes ends first.
+pub async fn run(
+    kind: VolumeJobKind,
+    site: Option<&Site>,
+    origin: Origin,
+    detach: bool,
+) -> anyhow::Result<()> {
+    let volumes = site.map(|site| site.volumes.clone()).unwrap_or_default();
+    let is_in_the_way = |row: &JobRow| {
+        row.is_open
+            && site.is_some_and(|site| site.node == row.node)
+            && row.volumes.iter().any(|volume| volumes.contains(volume))
+    };
+    let mut has_failed = false;
+    let id: String = loop {
+        let (
+            node_id,
+            volumes,
+            Origin {
+                backup,
+                backup_at,
+                recovery_point,
+            },
+        ) = (
+            site.map(|site| site.node_id.clone()),
+            volumes.clone(),
+            origin.clone(),
+        );
+        let refusal = match request(Request::Start {
+            kind: kind as i32,
+            node_id,
+            volumes,
+            backup,
+            backup_at,
+            recovery_point,
+        })
+        .await
+        {
+            Ok(id) => break id,
+            Err(refusal) => refusal,
+        };
+        match all().await?.into_iter().find(is_in_the_way) {
+            Some(row) if row.kind == "backup" && !detach => {
+                say_error!("waiting for a backup that is under way");
+                follow(&row.id).await?;
+            }
+            // That job may have ended just now.
+            None if !std::mem::replace(&mut has_failed, true)
+                && refusal.to_string().contains("skep volume jobs") => {}
+            _ => return Err(refusal),
+        }
+    };
+    let goes_on = "'skep volume jobs' shows its progress, and 'skep volume cancel' ends it.";
+    if detach {
+        say!("The job has begun. {goes_on}");
+        return Ok(());
+    }
+    let row = tokio::select! {
+        row = follow(&id) => row?,
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the job goes on without this command. {goes_on}"),
+    };
+    if row.phase != "done" {
+        bail!("the {} on {} failed: {}", row.kind, row.node, row.status.error);
+    }
+    say!("{}: {}", subject(&row), row.status.text);
+    Ok(())
+}
+
+/// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a new leader.
+async fn follow(id: &str) -> anyhow::Result<JobRow> {
+    let (mut shown, mut last_contact_at) = (String::new(), Instant::now());
+    loop {
+        let line = match all().await {
+            Ok(rows) => {
+                let row = rows
+                    .into_iter()
+                    .find(|row| row.id == id)
+                    .context("the managers have forgotten the job")?;
+                if !row.is_open {
+                    return Ok(row);
+                }
+                last_contact_at = Instant::now();
+                format!("{}: {}", subject(&row), progress(&row))
+            }
+            Err(error) if last_contact_at.elapsed() > WAIT_TIMEOUT => {
+                return Err(error.context("the job may go on: 'skep volume jobs' shows its state"));
+            }
+            Err(error) => format!("waiting for the managers: {error:#}"),
+        };
+        if line != shown {
+            say_error!("{line}");
+            shown = line;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn subject(row: &JobRow) -> String {
+    match row.volumes.is_empty() {
+        true => row.node.clone(),
+        false => row.volumes.join(", "),
+    }
+}
+
+fn progress(row: &JobRow) -> String {
+    let status = &row.status;
+    match (row.phase.as_str(), status.text.as_str(), status.done_bytes) {
+        _ if !status.error.is_empty() => status.error.lines().next().unwrap_or_default().to_string(),
+        ("waiting", ..) => "waiting for an earlier job".to_string(),
+        (_, "", _) => format!("waiting for {}", row.node),
+        (_, text, 0) => text.to_string(),
+        (_, text, done) => format!("{text} ({})", bytes(done)),
+    }
+}
+
+pub fn shown(rows: Vec<JobRow>) -> String {
+    if rows.is_empty() {
+        return "no volume has been saved or restored".to_string();
+    }
+    let mut shown = table(&["STARTED", "JOB", "NODE", "VOLUMES", "STATE", "DETAILS"]);
+    for row in rows {
+        let details = progress(&row);
+        shown.add_row([
+            time(row.created_at),
+            row.kind,
+            row.node,
+            row.volumes.join(", "),
+            row.phase,
+            details,
+        ]);
+    }
+    shown.to_string()
+}
+
+/// Cancels the open jobs on this volume, or all of them. Returns whether there were any.
+pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
+    let mut rows = all().await?;
+    rows.retain(|row| {
+        row.is_open && volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume))
+    });
+    // Waiting jobs go first. Otherwise one of them would begin when the job before it is cancelled.
+    for row in rows.iter().rev() {
+        request::<()>(Request::Cancel(row.id.clone())).await?;
+        say!("cancelled: the {} of {}", row.kind, subject(row));
+    }
+    Ok(!rows.is_empty())
+}

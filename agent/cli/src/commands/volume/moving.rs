@@ -1,0 +1,164 @@
+//! `skep volume move`, `moves` and `cancel`. Shows what a move will do and asks, then follows its progress. The managers drive the
+//! move, so it goes on when this command ends.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use hyper::Method;
+use serde_json::json;
+use skep_api::{MoveRequest, MoveRow, Proposal};
+use skep_client::prompt::confirm;
+use skep_client::{get, tell};
+use skep_host::{say, say_error};
+use tokio::time::{Instant, sleep};
+
+use super::render;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Progress within a phase is shown at most this often.
+const SHOW: Duration = Duration::from_secs(2);
+/// How long the command waits for a manager that does not answer, and for tasks to start after a move.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, clap::Args)]
+pub struct MoveOptions {
+    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, everything on --from moves
+    #[arg(required_unless_present = "from")]
+    volume: Option<String>,
+    /// The node that gets the data [default: the suitable node with the most room]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// The node that has the data; needed for a volume if several nodes have one of that name
+    #[arg(long, value_name = "NODE")]
+    from: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Start the move, and do not wait for it
+    #[arg(short, long)]
+    detach: bool,
+}
+
+pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
+    let MoveOptions {
+        volume,
+        to,
+        from,
+        yes,
+        detach,
+    } = options;
+    let is_one = volume.is_some();
+    say_error!("measuring the data");
+    let request = json!(MoveRequest { volume, from, to });
+    let proposal = tell(Method::POST, "moves/proposal", Some(&request)).await?;
+    let proposal: Proposal = serde_json::from_value(proposal).context("read the agent's answer")?;
+    if let (true, Some(staying)) = (is_one, proposal.stays.first()) {
+        bail!("{} cannot move: {}", staying.volumes.join(", "), staying.reason);
+    }
+    say!("{}", render::proposal(&proposal));
+    if !proposal.moves.is_empty() {
+        confirm(yes, "Move the data?")?;
+        let ids = tell(Method::POST, "moves", Some(&json!(proposal))).await?;
+        let ids: Vec<String> = serde_json::from_value(ids).context("read the agent's answer")?;
+        watch(&ids, detach).await?;
+    }
+    ensure!(
+        proposal.stays.is_empty(),
+        "some data stays on {}: see above",
+        proposal.from
+    );
+    Ok(())
+}
+
+/// Follows moves that have just begun, unless the user does not want to wait.
+pub async fn watch(ids: &[String], detach: bool) -> anyhow::Result<()> {
+    let goes_on = "'skep volume moves' shows its progress, and 'skep volume cancel' ends it.";
+    if detach {
+        say!("The move has begun. {goes_on}");
+        return Ok(());
+    }
+    tokio::select! {
+        followed = follow_all(ids) => followed,
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the move goes on without this command. {goes_on}"),
+    }
+}
+
+pub async fn all() -> anyhow::Result<Vec<MoveRow>> {
+    get("/skep/moves").await
+}
+
+async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
+    let mut failures = Vec::new();
+    for id in ids {
+        if let Some(row) = follow(id).await? {
+            failures.extend(render::failure(&row));
+            render::outcome(&row).iter().for_each(|line| say!("{line}"));
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Shows a move's progress until it is over. `None`: the move is over and no longer in the history.
+async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
+    let (mut shown, mut shown_at) = (String::new(), Instant::now());
+    let (mut phase, mut phase_since) = (String::new(), Instant::now());
+    loop {
+        let Some(row) = all_with_retries().await?.into_iter().find(|row| row.id == id) else {
+            return Ok(None);
+        };
+        let is_new_phase = row.phase != phase;
+        if is_new_phase {
+            (phase, phase_since) = (row.phase.clone(), Instant::now());
+        }
+        let is_over = match phase.as_str() {
+            "moved" => {
+                row.starting.is_empty()
+                    && (row.is_finished || row.is_failover || phase_since.elapsed() > 5 * SHOW)
+            }
+            "failed" => row.starting.is_empty() && row.is_finished || phase_since.elapsed() > 5 * SHOW,
+            _ => false,
+        };
+        if is_over || phase == "moved" && phase_since.elapsed() > WAIT_TIMEOUT {
+            return Ok(Some(row));
+        }
+        let line = format!("{}: {}", row.volumes.join(", "), render::progress(&row));
+        if line != shown && (is_new_phase || shown_at.elapsed() >= SHOW) {
+            say!("{line}");
+            (shown, shown_at) = (line, Instant::now());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The move outlives a restart of this agent and the election of a new leader, so the command waits for both.
+async fn all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
+    let (began, mut has_warned) = (Instant::now(), false);
+    loop {
+        match all().await {
+            Ok(rows) => return Ok(rows),
+            Err(error) if began.elapsed() > WAIT_TIMEOUT => {
+                return Err(error.context("the move may go on: 'skep volume moves' shows its state"));
+            }
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                say_error!("waiting for the managers: {error:#}")
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Cancels the undecided moves of this volume, or all of them. Returns whether there were any.
+pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
+    let mut rows = all().await?;
+    rows.retain(|row| volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume)));
+    rows.retain(|row| !matches!(row.phase.as_str(), "moved" | "failed"));
+    // Waiting moves go first. Otherwise one of them would begin when the move before it is cancelled.
+    rows.sort_by_key(|row| row.phase != "waiting");
+    for row in &rows {
+        tell(Method::DELETE, &format!("moves/{}", row.id), None).await?;
+        say!("cancelled: {} stays on {}", row.volumes.join(", "), row.from);
+    }
+    Ok(!rows.is_empty())
+}

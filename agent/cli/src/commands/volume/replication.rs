@@ -1,0 +1,221 @@
+//! `skep volume replication` and `skep volume failover`.
+
+use anyhow::{bail, ensure};
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use skep_client::output::Output;
+use skep_client::prompt::confirm;
+use skep_host::say;
+use skep_model::SECOND;
+use skep_orchestrator::duration::age;
+use skep_orchestrator::volume::replication::labels::{NODES, parse_interval};
+use skep_volume::replication::requests::{Overview, Proposed, ReplicationRow, Request};
+use skep_volume::requests;
+
+use super::{jobs, moving};
+use crate::commands::show::table;
+use crate::commands::stats::bytes;
+
+#[derive(Debug, clap::Args)]
+pub struct ReplicationOptions {
+    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrules this
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
+    every: Option<i64>,
+    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label
+    /// skep.volume.replication-nodes overrules this
+    #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
+    nodes: Option<String>,
+    /// End the copies and remove them, except for services with the label skep.volume.replication or skep.volume.failover
+    #[arg(long, conflicts_with = "every")]
+    off: bool,
+    /// Do not ask before copies are removed
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct FailoverOptions {
+    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, all volumes of --from
+    #[arg(required_unless_present = "from")]
+    volume: Option<String>,
+    /// The node that is down
+    #[arg(long, value_name = "NODE")]
+    from: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Start the fail-over, and do not wait for it
+    #[arg(short, long)]
+    detach: bool,
+}
+
+pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
+    jobs::request(requests::Request::Replication(request)).await
+}
+
+pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
+    // The constraints come first, so that no data goes to another node in between.
+    if let Some(nodes) = &options.nodes {
+        request::<()>(Request::SetNodes(nodes.clone())).await?;
+    }
+    if options.nodes.is_some() || options.every.is_some() {
+        say!(
+            "{}",
+            destinations(&request::<Overview>(Request::List).await?.nodes)
+        );
+    }
+    if let Some(every) = options.every {
+        request::<()>(Request::SetInterval(every)).await?;
+        let time = age(every / SECOND);
+        say!(
+            "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
+        );
+        say!(
+            "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume replication' shows the progress."
+        );
+    } else if options.off {
+        confirm(options.yes, "Remove the copies and their history?")?;
+        request::<()>(Request::SetInterval(0)).await?;
+        say!(
+            "Copies are off, except for services that ask for them by a label. Copies of a node that is down stay."
+        );
+    } else if options.nodes.is_none() {
+        options
+            .output
+            .output
+            .print(request::<Overview>(Request::List).await?, shown)?;
+    }
+    Ok(())
+}
+
+fn destinations(nodes: &[String]) -> String {
+    const MAX_NAMES: usize = 10;
+    let names = match nodes.len() {
+        0 => return "No node meets the constraints of --nodes, so no copies are made.".to_string(),
+        count if count > MAX_NAMES => format!(
+            "{} and {} more nodes",
+            nodes[..MAX_NAMES].join(", "),
+            count - MAX_NAMES
+        ),
+        _ => nodes.join(", "),
+    };
+    format!(
+        "Copies may go to {names}. Root on these nodes can read the data. To exclude nodes, use --nodes or the label {NODES}."
+    )
+}
+
+/// The time since a timestamp in nanoseconds.
+pub fn since(at: i64) -> String {
+    age(Timestamp::now().as_second() - at / SECOND)
+}
+
+/// Names the real interval if it is clearly longer than the wanted one. Times are in seconds.
+pub fn slowness(every: i64, real: i64) -> Option<String> {
+    (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", age(real)))
+}
+
+fn shown(Overview { every_s, copies, .. }: Overview) -> String {
+    let title = match every_s {
+        0 => "Copies are off, unless a service has a label for them. Switch them on with --every 1min."
+            .to_string(),
+        _ => format!("Volumes are copied every {}.", age(every_s)),
+    };
+    if copies.is_empty() {
+        return title;
+    }
+    let mut shown = table(&[
+        "VOLUMES",
+        "NODE",
+        "COPY ON",
+        "AGE",
+        "SIZE",
+        "HISTORY",
+        "FREEZE",
+        "FAIL-OVER",
+        "NOTE",
+    ]);
+    for row in copies {
+        shown.add_row(cells(row));
+    }
+    format!("{title}\n{shown}")
+}
+
+fn cells(row: ReplicationRow) -> [String; 9] {
+    let (held, is_complete) = (&row.held, row.held.at != 0);
+    let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
+    let notes = [
+        (row.to.is_some() && !is_complete).then(|| format!("first copy: {} so far", bytes(held.bytes))),
+        row.trouble,
+        slowness(row.every_s, row.real_interval_s),
+        row.is_relayed
+            .then(|| "through a manager, because TCP port 7947 is closed".to_string()),
+    ];
+    [
+        row.volumes.join(", "),
+        row.from,
+        row.to.unwrap_or_else(|| "-".to_string()),
+        if_complete(since(held.at)),
+        if_complete(bytes(held.bytes)),
+        if_complete(format!(
+            "{}, {}",
+            since(held.oldest_at),
+            bytes(held.history_bytes)
+        )),
+        if_complete(format!("{} ms", held.pause_ms)),
+        if_complete(
+            row.failover_s
+                .map_or("by hand".to_string(), |wait| format!("after {}", age(wait))),
+        ),
+        notes.into_iter().flatten().collect::<Vec<_>>().join("; "),
+    ]
+}
+
+pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
+    let volume = options
+        .volume
+        .map(|volume| volume.trim_end_matches('/').to_string());
+    let all: Vec<Proposed> = request(Request::ProposeFailover {
+        volume,
+        from: options.from,
+    })
+    .await?;
+    let (able, unable): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.standby.is_ok());
+    let Some(from) = able.first().map(|one| one.from.clone()) else {
+        bail!("{}", unable.iter().map(described).collect::<Vec<_>>().join("\n"));
+    };
+    able.iter()
+        .chain(&unable)
+        .for_each(|one| say!("{}", described(one)));
+    say!(
+        "Writes since the copy are missing there, and the copy's history ends. If {from} comes back, its data is kept under a new name."
+    );
+    say!("Make sure that {from} is off. If it is only cut off, its tasks may still take writes.");
+    confirm(options.yes, "Go on with the copy?")?;
+    moving::watch(
+        &request::<Vec<String>>(Request::StartFailover(able)).await?,
+        options.detach,
+    )
+    .await?;
+    ensure!(unable.is_empty(), "some data stays on {from}: see above");
+    Ok(())
+}
+
+fn described(one: &Proposed) -> String {
+    let (volumes, from) = (one.volumes.join(", "), &one.from);
+    match (&one.standby, one.services.join(", ")) {
+        (Err(reason), _) => format!("{volumes} cannot fail over from {from}: {reason}"),
+        (Ok((to, at)), services) => {
+            let starting = if services.is_empty() {
+                ". No task is waiting to start".to_string()
+            } else {
+                format!(". Starts {services} there")
+            };
+            format!(
+                "{volumes}: {from} -> {to}, whose copy is {} old{starting}.",
+                since(*at)
+            )
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! `skep volume repository` and `skep volume password`: where backups go, and the password that opens them without the swarm.
+//! No secret is an option, because other users can read a command line.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use skep_client::prompt::hidden_answer;
+use skep_host::{say, say_error};
+use skep_volume::backups::recovery::NONE;
+use skep_volume::requests::{Found, RepositoryConfig, RepositoryInfo, Request};
+
+use super::jobs::request;
+
+#[derive(Debug, clap::Args)]
+pub struct RepositoryOptions {
+    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, or asked for. Without a location, the present repository is shown
+    location: Option<String>,
+    /// The S3 server, such as https://s3.example.com [default: Amazon S3]
+    #[arg(long, value_name = "URL", requires = "location")]
+    endpoint: Option<String>,
+    /// The bucket's region
+    #[arg(long, default_value = "us-east-1")]
+    region: String,
+    /// A file with the root certificates for the S3 server, in place of each node's own
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    ca_file: Option<PathBuf>,
+    /// A file with the repository's password [default: a random password for a new repository, and a question for an existing one]
+    #[arg(long, value_name = "FILE", requires = "location")]
+    password_file: Option<PathBuf>,
+    /// When backups are made: a schedule as in the label skep.cron.schedule, or off [default: 0 3 * * *]
+    #[arg(long)]
+    schedule: Option<String>,
+    /// Make a new repository at the present location, because the old one is gone. The swarm forgets the key to the old one
+    #[arg(long, requires = "location")]
+    replace_lost: bool,
+    /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the repository has such backups
+    #[arg(long, value_name = "SWARM")]
+    recover: Option<String>,
+    /// Make no more backups, and forget the repository's keys. The backups stay where they are
+    #[arg(long, conflicts_with_all = ["location", "schedule", "recover"])]
+    off: bool,
+}
+
+pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
+    let before: Option<RepositoryInfo> = request(Request::Repository).await?;
+    // The swarm may hold the only key to the present backups.
+    let may_leave = before
+        .as_ref()
+        .is_none_or(|repository| repository.is_password_confirmed);
+    let keep_first = "first confirm that you have the password of the present backups: skep volume password";
+    if options.off {
+        ensure!(may_leave, keep_first);
+        request::<()>(Request::RemoveRepository).await?;
+    } else if let Some(location) = &options.location {
+        let config = config(location, &options)?;
+        say_error!("connecting to {}", config.location);
+        let found: Found = request(Request::Probe(config.clone())).await?;
+        let is_present = |repository: RepositoryInfo| {
+            repository.location == config.location && repository.endpoint == config.endpoint
+        };
+        let is_lost = found == Found::Nothing && before.is_some_and(is_present);
+        ensure!(
+            !is_lost || options.replace_lost,
+            "this manager does not find the swarm's backups at {location}. Is a mount missing? If they are gone, add --replace-lost"
+        );
+        ensure!(may_leave || is_lost || found == Found::OwnRepository, keep_first);
+        let is_password_new = found == Found::Nothing && options.password_file.is_none();
+        let password = match (&options.password_file, found) {
+            (Some(file), _) => Some(read_password(Some(file))?),
+            (None, Found::Nothing) => Some(new_password()),
+            (None, Found::OtherRepository) => Some(read_password(None)?),
+            (None, Found::OwnRepository) => None,
+        };
+        let schedule = options.schedule;
+        if !request::<bool>(Request::SetRepository {
+            config,
+            password,
+            is_password_new,
+            schedule,
+            recover: options.recover.clone(),
+        })
+        .await?
+        {
+            say!("The key may not delete, so Skep removes no old backups.");
+        }
+    } else if let Some(schedule) = options.schedule {
+        request::<()>(Request::SetSchedule(schedule)).await?;
+    }
+    if let Some(swarm) = options.recover.filter(|swarm| swarm != NONE) {
+        let lines: Vec<String> = request(Request::Recover(swarm)).await?;
+        say!(
+            "Each volume is restored when its service is deployed, unless a node still has it:\n  {}",
+            lines.join("\n  ")
+        );
+    }
+    say!("{}", shown(request(Request::Repository).await?));
+    Ok(())
+}
+
+fn shown(repository: Option<RepositoryInfo>) -> String {
+    let Some(repository) = repository else {
+        return "The swarm has no repository for backups of volumes.".to_string();
+    };
+    let server = if repository.endpoint.is_empty() {
+        String::new()
+    } else {
+        format!(" at {}", repository.endpoint)
+    };
+    let mut text = format!(
+        "Backups go to {}{server}. Schedule: {}",
+        repository.location, repository.schedule
+    );
+    if !repository.is_password_confirmed {
+        text += "\nWhen you have stored the password, confirm that with 'skep volume password'.";
+    }
+    text
+}
+
+fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<RepositoryConfig> {
+    let location = location.trim_end_matches('/').to_string();
+    if !location.starts_with("s3://") {
+        ensure!(
+            location.starts_with('/'),
+            "{location:?} is neither s3://BUCKET/PREFIX nor the absolute path of a folder"
+        );
+        ensure!(options.endpoint.is_none(), "a folder has no endpoint");
+        return Ok(RepositoryConfig {
+            location,
+            ..RepositoryConfig::default()
+        });
+    }
+    let secret = |variable: &str, name: &str| {
+        let value = std::env::var(variable).or_else(|_| hidden_answer(&format!("Enter the {name}:")))?;
+        ensure!(
+            !value.is_empty(),
+            "the {name} is needed: enter it, or set {variable}"
+        );
+        Ok(value)
+    };
+    let region = options.region.clone();
+    let amazon = || format!("https://s3.{region}.amazonaws.com");
+    Ok(RepositoryConfig {
+        location,
+        endpoint: options
+            .endpoint
+            .as_ref()
+            .map_or_else(amazon, |url| url.trim_end_matches('/').to_string()),
+        key_id: secret("AWS_ACCESS_KEY_ID", "id of the S3 key")?,
+        secret_key: secret("AWS_SECRET_ACCESS_KEY", "secret of the S3 key")?,
+        roots: options
+            .ca_file
+            .as_deref()
+            .map(read)
+            .transpose()?
+            .unwrap_or_default(),
+        region,
+    })
+}
+
+fn read(file: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))
+}
+
+fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
+    let password = match file {
+        Some(file) => read(file)?.trim().to_string(),
+        None => hidden_answer("Enter the password of the backups:")?,
+    };
+    ensure!(
+        !password.is_empty(),
+        "the password of the backups is needed: enter it, or use --password-file"
+    );
+    Ok(password)
+}
+
+/// Makes a password of 128 random bits, and shows it before it is used.
+fn new_password() -> String {
+    let password = rand::random::<[u32; 4]>()
+        .map(|part| format!("{part:08x}"))
+        .join("-");
+    say!(
+        "This password opens the backups, with Skep or with restic:\n\n    {password}\n\nKeep it outside of the swarm, for example in a \
+         password manager. Skep cannot show it again.\n"
+    );
+    password
+}
+
+pub async fn password(is_new: bool, file: Option<&Path>) -> anyhow::Result<()> {
+    let repository: Option<RepositoryInfo> = request(Request::Repository).await?;
+    ensure!(
+        repository.is_some(),
+        "the swarm has no backup repository: set one with 'skep volume repository'"
+    );
+    if is_new {
+        request::<()>(Request::AddPassword(new_password())).await?;
+        say!(
+            "When you have stored the password, confirm that with 'skep volume password'. Earlier passwords stay valid."
+        );
+    } else {
+        request::<()>(Request::ConfirmPassword(read_password(file)?)).await?;
+        say!("The password is right.");
+    }
+    Ok(())
+}

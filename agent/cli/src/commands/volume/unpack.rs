@@ -1,0 +1,71 @@
+//! `skep volume unpack`: gets the data out of a copy on this host, without a swarm and without an agent.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, anyhow};
+use jiff::tz::TimeZone;
+use skep_host::{say, say_error};
+use skep_storage::Options;
+use skep_storage::replication::{held, unpack};
+use skep_volume::replication::store::stored_handshake;
+
+use super::backups::{local, parse_time};
+
+#[derive(Debug, clap::Args)]
+pub struct UnpackOptions {
+    /// The folder of a copy, such as /var/lib/docker/skep-copies/SWARM/ID
+    copy: PathBuf,
+    /// A new folder, which gets one folder for each volume. Without it, the command only describes the copy
+    target: Option<PathBuf>,
+    /// Take the last recovery point up to this time, such as 2026-12-23T14:05 [default: the newest recovery point]
+    #[arg(long, value_name = "TIME", requires = "target")]
+    at: Option<String>,
+}
+
+pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
+    let at = options
+        .at
+        .map_or(Ok(i64::MAX), |text| parse_time(&text, &TimeZone::system()))?;
+    let handshake = stored_handshake(&options.copy)
+        .map_err(|error| anyhow!("{} is no copy: {}", options.copy.display(), error.text))?;
+    let location = options
+        .copy
+        .join("copy")
+        .canonicalize()
+        .context("find the copy")?;
+    let (held, names) = (
+        held(&location)?,
+        handshake.volumes.iter().map(|volume| volume.name.as_str()),
+    );
+    let volumes = names.clone().collect::<Vec<_>>().join(", ");
+    anyhow::ensure!(held.at != 0, "the first copy of {volumes} has never become whole");
+    say!(
+        "The copy has {volumes} from {} to {}.",
+        local(held.oldest_at),
+        local(held.at)
+    );
+    for marker in handshake.volumes.iter().map(|volume| &volume.marker) {
+        say!(
+            "{} is generation {} of volume {}.",
+            marker.name,
+            marker.generation,
+            marker.id
+        );
+    }
+    let Some(target) = options.target else {
+        return Ok(());
+    };
+    fs::create_dir(&target).with_context(|| format!("create {}", target.display()))?;
+    let (target, mut folders) = (target.canonicalize()?, Vec::new());
+    for name in names {
+        // Creating the folder also fails for the names `.` and `..`.
+        let folder = target.join(name.trim_start_matches('/').replace('/', "-"));
+        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
+        folders.push(folder);
+    }
+    say_error!("unpacking {}", crate::commands::stats::bytes(held.bytes));
+    unpack(&location, at, folders, Options::default()).await?;
+    say!("The data is in {}.", target.display());
+    Ok(())
+}

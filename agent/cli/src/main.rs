@@ -1,0 +1,135 @@
+//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The subcommands are in `cli.rs`.
+
+mod commands;
+
+use std::process::ExitCode;
+
+use crate::commands::gateway::{self, GatewayCommand};
+use crate::commands::{
+    Command, DockerSocketCommand, NetCommand, alert, backup, config, cron, dns, explain, flows, forward,
+    ingress, licences, manuals, metrics, parse, ps, query, restore, stack, stats, status, swarm, test, ui,
+    upgrade, volume,
+};
+use skep_docker::socket::switch;
+use skep_host::io::memory::{forbid_dumps, keep_little};
+use skep_host::{docker_socket, logging, say};
+use skep_migrate::engine;
+use skep_node::{daemon, socket_relay};
+
+/// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    match parse().and_then(|cli| run(cli.command)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            say::error(format_args!("skep: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    match command {
+        Command::Agent(options) => {
+            keep_little();
+            forbid_dumps()?;
+            logging::begin(&options.log)?;
+            choose_provider()?;
+            end_on_panic();
+            runtime.block_on(skep_node::agent::run(options))
+        }
+        Command::Tunnel {
+            address,
+            control,
+            log,
+        } => {
+            logging::begin(&log)?;
+            end_on_panic();
+            Ok(runtime.block_on(skep_wireguard::process::run(address, &control))?)
+        }
+        Command::Relay { socket, log } => {
+            logging::begin(&log)?;
+            runtime.block_on(socket_relay::run(socket, docker_socket::MOVED.into()))
+        }
+        Command::Shutdown => runtime.block_on(skep_node::shutdown::run()),
+        Command::Uninstall { keep: true, agent } => daemon::keep(&agent),
+        Command::Uninstall { keep: false, agent } => {
+            logging::begin(&agent.log)?;
+            choose_provider()?;
+            runtime.block_on(daemon::uninstall(&agent))
+        }
+        Command::DockerSocket {
+            command: DockerSocketCommand::Take,
+        } => runtime.block_on(switch::take()),
+        Command::DockerSocket {
+            command: DockerSocketCommand::Release,
+        } => runtime.block_on(switch::release()),
+        Command::Doctor(options) => runtime.block_on(skep_doctor::run(&options)),
+        Command::Status(options) => runtime.block_on(status::run(&options)),
+        Command::Ps(options) => runtime.block_on(ps::run(&options)),
+        Command::Stats(options) => runtime.block_on(stats::run(&options)),
+        Command::Volume { command } => runtime.block_on(volume::run(command)),
+        Command::Flows(options) => runtime.block_on(flows::run(&options)),
+        Command::Config(output) => runtime.block_on(config::run(output.output)),
+        Command::Licences(output) => licences::run(output.output),
+        Command::Manuals { share } => {
+            // Every package is made with this command, and must contain an agent that can start.
+            skep_ebpf_loader::check_programs()?;
+            manuals::run(&share)
+        }
+        Command::Net {
+            command: NetCommand::Drops(output),
+        } => runtime.block_on(query("net/drops", output.output)),
+        Command::Net {
+            command: NetCommand::Flows(output),
+        } => runtime.block_on(query("net/flows", output.output)),
+        Command::Net {
+            command: NetCommand::Tunnel(output),
+        } => runtime.block_on(query("net/tunnel", output.output)),
+        Command::Net {
+            command: NetCommand::Rekey,
+        } => runtime.block_on(swarm::rekey()),
+        Command::Test { command } => runtime.block_on(test::run(command)),
+        Command::Swarm { command } => runtime.block_on(swarm::run(command)),
+        Command::Backup(options) => runtime.block_on(backup::run(options)),
+        Command::Restore(options) => runtime.block_on(restore::run(options)),
+        Command::Migrate { command } => runtime.block_on(engine::run(command)),
+        Command::Stack { command } => runtime.block_on(stack::run(command)),
+        Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
+        Command::Gateway { command } => {
+            if let GatewayCommand::Run(log) | GatewayCommand::Work(log) = &command {
+                logging::begin(log)?;
+                choose_provider()?;
+                end_on_panic();
+            }
+            runtime.block_on(gateway::run(command))
+        }
+        Command::Explain(options) => runtime.block_on(explain::run(&options)),
+        Command::Cron { command } => runtime.block_on(cron::run(command)),
+        Command::Metrics(options) => runtime.block_on(metrics::run(options)),
+        Command::Dns { command } => runtime.block_on(dns::run(command)),
+        Command::Forward(options) => runtime.block_on(forward::run(options)),
+        Command::Alert { command } => runtime.block_on(alert::run(command)),
+        Command::Ui(options) => runtime.block_on(ui::run(options)),
+        Command::Ingress { command } => runtime.block_on(ingress::run(command)),
+    }
+}
+
+/// To be called before anything that could pick another: two TLS providers in one process panic.
+fn choose_provider() -> anyhow::Result<()> {
+    let chosen = rustls::crypto::ring::default_provider().install_default();
+    chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
+}
+
+/// A panic is a bug of ours. The process ends and is started again: the kernel goes on forwarding meanwhile, and a half-dead
+/// agent would be worse.
+fn end_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        std::process::abort();
+    }));
+}

@@ -1,0 +1,278 @@
+//! Sends the requests of `skep` commands to the agent. Takes the socket from `DOCKER_HOST`, or else from the configuration file. Sets
+//! the timeout. Contains the error messages for when the agent is down, does not answer or refuses a request.
+
+pub mod json;
+pub mod output;
+pub mod prompt;
+pub mod restore;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use bytes::{Bytes, BytesMut};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skep_common::http::speak;
+use skep_host::config::File;
+use skep_host::options::DEFAULT_SOCKET;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+const DEADLINE: Duration = Duration::from_secs(15);
+const SLOW_DEADLINE: Duration = Duration::from_secs(600);
+
+/// Reads a page.
+pub async fn ask(page: &str) -> anyhow::Result<Value> {
+    tell(Method::GET, page, None).await
+}
+
+/// Asks for a change, or reads a page. What the agent refuses is an error in its words.
+pub async fn tell(method: Method, page: &str, body: Option<&Value>) -> anyhow::Result<Value> {
+    let answer = request(method, &format!("/skep/{page}"), body).await?;
+    if answer.is_empty() {
+        return Ok(Value::Null);
+    }
+    serde_json::from_slice(&answer).context("read the agent's answer")
+}
+
+/// Reads the JSON at any path of the API.
+pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
+    let answer = request(Method::GET, path, None).await?;
+    serde_json::from_slice(&answer).context("read the agent's answer")
+}
+
+/// Like [`ask`], but fails if the page holds an error.
+pub async fn ask_or_fail(page: &str) -> anyhow::Result<Value> {
+    let answer = ask(page).await?;
+    match answer["error"].as_str() {
+        Some(error) => bail!("{error}"),
+        None => Ok(answer),
+    }
+}
+
+/// Any request of the Docker API, or of Skep's own. What the agent refuses is an error in its words.
+pub async fn request(method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
+    let socket = agent()?;
+    let answer = timeout(DEADLINE, call(&socket, method, path, body)).await;
+    answer.with_context(|| silent(&socket))?
+}
+
+/// Posts any bytes, for work that grows with the swarm's state. What the agent refuses is an error in its words.
+pub async fn post_slowly(page: &str, body: Bytes) -> anyhow::Result<Bytes> {
+    post_path_slowly(&format!("/skep/{page}"), body).await
+}
+
+/// Sends a POST request to any path of the Docker API, and waits as long as [`post_slowly`] does.
+pub async fn post_path_slowly(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
+    let socket = agent()?;
+    let request = Request::post(path).header("Host", "skep");
+    let request = request.body(Full::new(body))?;
+    let call = async { read(&socket, path, send(&socket, request).await?).await };
+    timeout(SLOW_DEADLINE, call)
+        .await
+        .with_context(|| silent(&socket))?
+}
+
+/// Its socket.
+fn agent() -> anyhow::Result<PathBuf> {
+    let configured = File::read().ok().and_then(|file| file.socket());
+    socket(std::env::var("DOCKER_HOST").ok().as_deref(), configured)
+}
+
+/// A word as a segment of a path.
+pub fn escape(word: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    let escaped = word.bytes().map(|byte| match byte {
+        byte if plain(byte) => char::from(byte).to_string(),
+        byte => format!("%{byte:02X}"),
+    });
+    escaped.collect()
+}
+
+fn socket(docker_host: Option<&str>, configured: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    match docker_host {
+        None | Some("") => Ok(configured.unwrap_or_else(|| PathBuf::from(DEFAULT_SOCKET))),
+        Some(host) => match host.strip_prefix("unix://") {
+            Some(path) => Ok(PathBuf::from(path)),
+            None => bail!(
+                "DOCKER_HOST is {host}: skep asks the agent of this machine; use unix://{DEFAULT_SOCKET}"
+            ),
+        },
+    }
+}
+
+/// An answer that does not end: its lines as they come, without empty ones.
+pub struct Lines {
+    body: Incoming,
+    rest: BytesMut,
+}
+
+impl Lines {
+    /// `None`: the agent has no more.
+    pub async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
+        loop {
+            if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
+                let line = self.rest.split_to(end + 1).freeze().slice(..end);
+                if !line.is_empty() {
+                    return Ok(Some(line));
+                }
+                continue;
+            }
+            match self.body.frame().await {
+                None => return Ok(None),
+                Some(frame) => {
+                    let frame = frame.context("the agent ended before it had answered")?;
+                    self.rest
+                        .extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
+                }
+            }
+        }
+    }
+}
+
+/// Reads a page that does not end.
+pub async fn follow(path: &str) -> anyhow::Result<Lines> {
+    let socket = agent()?;
+    let asked = timeout(DEADLINE, send(&socket, to(Method::GET, path, None)?)).await;
+    let response = asked.with_context(|| silent(&socket))??;
+    match response.status() {
+        status if status.is_success() => Ok(Lines {
+            body: response.into_body(),
+            rest: BytesMut::new(),
+        }),
+        _ => match read(&socket, path, response).await {
+            Ok(_) => bail!("{} answers without lines", socket.display()),
+            Err(refusal) => Err(refusal),
+        },
+    }
+}
+
+/// Asks for a connection to something in the swarm: what it leads to, in words, and the connection.
+pub async fn upgrade(page: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
+    let (socket, path) = (agent()?, format!("/skep/{page}"));
+    let request = Request::get(&path)
+        .header("Host", "skep")
+        .header("Connection", "Upgrade")
+        .header("Upgrade", "tcp")
+        .body(Full::default())?;
+    let asked = timeout(DEADLINE, send(&socket, request)).await;
+    let response = asked.with_context(|| silent(&socket))??;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        read(&socket, &path, response).await?;
+        bail!("{} answers without a connection", socket.display());
+    }
+    let task = response.headers().get("Skep-Task");
+    let task = task.and_then(|task| task.to_str().ok()).unwrap_or_default();
+    let task = task.to_string();
+    Ok((task, TokioIo::new(hyper::upgrade::on(response).await?)))
+}
+
+fn to(method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Request<Full<Bytes>>> {
+    let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("Host", "skep")
+        .header("Content-Type", "application/json");
+    Ok(request.body(Full::new(Bytes::from(body)))?)
+}
+
+async fn call(socket: &Path, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
+    let response = send(socket, to(method, path, body)?).await?;
+    read(socket, path, response).await
+}
+
+async fn send(socket: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
+    let at = || match File::read() {
+        Ok(_) => format!(
+            "connect to the agent at {} (is skep agent running?)",
+            socket.display()
+        ),
+        Err(mistake) => format!("the agent is not running, and cannot start: {mistake:#}"),
+    };
+    let stream = UnixStream::connect(socket).await.with_context(at)?;
+    speak(stream, request).await.with_context(|| broken_off(socket))
+}
+
+fn broken_off(socket: &Path) -> String {
+    format!("the agent at {} ended before it had answered", socket.display())
+}
+
+fn silent(socket: &Path) -> String {
+    format!("the agent at {} did not answer", socket.display())
+}
+
+/// The whole answer, or why the agent refused.
+async fn read(socket: &Path, path: &str, response: Response<Incoming>) -> anyhow::Result<Bytes> {
+    let status = response.status();
+    let body = response.into_body().collect().await;
+    let body = body.with_context(|| broken_off(socket))?.to_bytes();
+    if status.is_success() {
+        return Ok(body);
+    }
+    match refusal(&body) {
+        Some(message) => bail!(message),
+        None => bail!(
+            "{} answers {status} to {path}: is it Skep's socket?",
+            socket.display()
+        ),
+    }
+}
+
+/// Why the agent refused, without the prefix that scripts of the Docker API match. `None` where nobody knows the page.
+fn refusal(body: &[u8]) -> Option<String> {
+    let body: Value = serde_json::from_slice(body).ok()?;
+    let message = body["message"].as_str().filter(|m| *m != "page not found")?;
+    let bare = message.strip_prefix("rpc error: code = ");
+    let bare = bare.and_then(|rest| rest.split_once(" desc = "));
+    Some(bare.map_or(message, |(_, text)| text).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn docker_host_is_followed() {
+        let configured = || Some(PathBuf::from("/run/y.sock"));
+        assert_eq!(socket(None, None).unwrap(), PathBuf::from(DEFAULT_SOCKET));
+        assert_eq!(socket(None, configured()).unwrap(), PathBuf::from("/run/y.sock"));
+        assert_eq!(
+            socket(Some("unix:///run/x.sock"), configured()).unwrap(),
+            PathBuf::from("/run/x.sock")
+        );
+        assert!(
+            socket(Some("tcp://10.0.0.1:2375"), None)
+                .unwrap_err()
+                .to_string()
+                .contains("tcp://10.0.0.1:2375")
+        );
+    }
+
+    #[test]
+    fn refusals_are_told_without_their_code() {
+        let told = |text: &str| refusal(text.as_bytes());
+        assert_eq!(
+            told(r#"{"message":"rpc error: code = NotFound desc = node x not found"}"#).as_deref(),
+            Some("node x not found")
+        );
+        assert_eq!(
+            told(r#"{"message":"This node is not a swarm manager."}"#).as_deref(),
+            Some("This node is not a swarm manager.")
+        );
+        assert_eq!(told(r#"{"message":"page not found"}"#), None);
+        assert_eq!(told("<html>"), None);
+    }
+
+    #[test]
+    fn segments_are_escaped() {
+        assert_eq!(escape("192.0.2.1/24"), "192.0.2.1%2F24");
+        assert_eq!(escape("a b?#"), "a%20b%3F%23");
+    }
+}

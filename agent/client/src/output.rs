@@ -1,0 +1,28 @@
+//! Defines the option `--output`, which chooses between a table and JSON.
+
+use clap::ValueEnum;
+use serde::Serialize;
+use skep_host::say;
+
+#[derive(Debug, clap::Args)]
+pub struct Output {
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    Table,
+    Json,
+}
+
+impl Format {
+    /// Prints the answer as JSON, or as the text that `table` makes of the answer.
+    pub fn print<T: Serialize>(self, answer: T, table: impl FnOnce(T) -> String) -> anyhow::Result<()> {
+        match self {
+            Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
+            Format::Table => say!("{}", table(answer)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,39 @@
+//! Reads confirmations and passwords from the terminal.
+
+use std::io::{IsTerminal, stdin};
+
+use anyhow::{Context, ensure};
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use skep_host::say_error;
+
+/// Fails unless `yes` is set or the user answers with yes.
+pub fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
+    ensure!(
+        yes || matches!(answer(&format!("{question} [y/N]"))?.as_str(), "y" | "Y" | "yes"),
+        "nothing was changed. The option --yes goes on without a question"
+    );
+    Ok(())
+}
+
+/// Prints the question if standard input is a terminal, and reads one line.
+fn answer(question: &str) -> anyhow::Result<String> {
+    if stdin().is_terminal() {
+        say_error!("{question}");
+    }
+    let mut line = String::new();
+    stdin().read_line(&mut line).context("read the answer")?;
+    Ok(line.trim().to_string())
+}
+
+/// Like [`answer`], but a terminal does not show what the user types.
+pub fn hidden_answer(question: &str) -> anyhow::Result<String> {
+    let Ok(usual) = tcgetattr(stdin()) else {
+        return answer(question);
+    };
+    let mut hidden = usual.clone();
+    hidden.local_flags.remove(LocalFlags::ECHO);
+    tcsetattr(stdin(), SetArg::TCSANOW, &hidden).context("switch the terminal's echo off")?;
+    let answer = answer(question);
+    tcsetattr(stdin(), SetArg::TCSANOW, &usual).context("switch the terminal's echo on")?;
+    answer
+}

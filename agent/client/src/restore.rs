@@ -1,0 +1,45 @@
+//! Sends a backup to the agent, which restores a swarm from it.
+
+use anyhow::Context;
+use skep_model::restore::{AddressOptions, RestoreRequest};
+use skep_orchestrator::backup::BackupKey;
+
+use crate::post_slowly;
+
+#[derive(Debug, clap::Args)]
+pub struct Addresses {
+    /// Address or interface by which other nodes reach this host, if it has several
+    #[arg(long, value_name = "ADDRESS[:PORT]")]
+    advertise_addr: Option<String>,
+    /// Address or interface at which the manager of this host listens
+    #[arg(long, value_name = "ADDRESS[:PORT]")]
+    listen_addr: Option<String>,
+    /// Address or interface for the traffic of containers
+    #[arg(long, value_name = "ADDRESS")]
+    data_path_addr: Option<String>,
+}
+
+impl From<Addresses> for AddressOptions {
+    fn from(addresses: Addresses) -> AddressOptions {
+        AddressOptions {
+            listen: addresses.listen_addr.unwrap_or_default(),
+            advertise: addresses.advertise_addr.unwrap_or_default(),
+            data_path: addresses.data_path_addr.unwrap_or_default(),
+        }
+    }
+}
+
+/// Has the agent restore a backup. Returns the new manager's `host:port`.
+pub async fn send(file: Vec<u8>, key: &BackupKey, addresses: AddressOptions) -> anyhow::Result<String> {
+    let request = RestoreRequest {
+        key: key.text(),
+        addresses,
+    };
+    let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
+    manager_address(&post_slowly("restore", body.into()).await?)
+}
+
+/// Reads the `host:port` of a manager from a response.
+pub fn manager_address(answer: &[u8]) -> anyhow::Result<String> {
+    serde_json::from_slice(answer).context("read the agent's answer")
+}

@@ -1,0 +1,230 @@
+//! Serves the live page (the web UI in crate `ui/`) while this node is a manager and the page is on. Also creates the links that
+//! `skep ui` prints, and sets how long they are valid. `swarm/src/core/ui.rs` defines the settings.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skep_api::ApiError;
+use skep_host::causes::chain;
+use skep_manager::{Clock, Manager};
+use skep_orchestrator::duration;
+use skep_orchestrator::finding::Finding;
+use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::ui::{Settings, settings};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::token::{Grant, Key};
+use crate::{Named, fingerprint, serve};
+
+mod named;
+
+/// How soon a port is tried again that was in use.
+const RETRY: Duration = Duration::from_secs(3);
+/// Seconds that a link may work at most.
+const LONGEST: i64 = 30 * 24 * 3600;
+
+/// Whether this node serves the page.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Stand {
+    #[default]
+    Off,
+    On(SocketAddr),
+    /// Why it does not.
+    Hindered(String),
+}
+
+/// Runs for ever.
+pub async fn run(
+    mut manager: watch::Receiver<Option<Arc<Manager>>>,
+    api: PathBuf,
+    stand: watch::Sender<Stand>,
+    clock: Clock,
+) {
+    loop {
+        let own = manager.borrow_and_update().clone();
+        let work = async {
+            match own {
+                Some(own) => follow(own.state(), &api, &stand, &clock).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            changed = manager.changed() => if changed.is_err() { return },
+        }
+        stand.send_replace(Stand::Off);
+    }
+}
+
+async fn follow(
+    mut states: watch::Receiver<Arc<ClusterState>>,
+    api: &Path,
+    stand: &watch::Sender<Stand>,
+    clock: &Clock,
+) {
+    let named = named::named(states.clone(), clock.clone());
+    loop {
+        let now = settings(&states.borrow_and_update());
+        let is_new = |state: &Arc<ClusterState>| settings(state) != now;
+        let mut later = states.clone();
+        let ended = async { later.wait_for(is_new).await.is_err() };
+        tokio::select! {
+            () = page(now.clone(), &named, api, stand) => {}
+            ended = ended => if ended {
+                // The manager has ended, and the next one or none is about to come.
+                return std::future::pending().await;
+            },
+        }
+    }
+}
+
+/// Serves it until it is dropped.
+async fn page(
+    settings: Result<Option<Settings>, String>,
+    named: &Named,
+    api: &Path,
+    stand: &watch::Sender<Stand>,
+) {
+    let settings = match settings {
+        Ok(Some(settings)) => settings,
+        Ok(None) => {
+            stand.send_replace(Stand::Off);
+            return std::future::pending().await;
+        }
+        Err(reason) => {
+            stand.send_replace(Stand::Hindered(reason));
+            return std::future::pending().await;
+        }
+    };
+    let address = settings.listen;
+    let reason = match serve::listen(address) {
+        Ok(listener) => {
+            stand.send_replace(Stand::On(address));
+            let settings = serve::Settings {
+                pem: settings.pem,
+                named: Arc::clone(named),
+                allows_changes: settings.allows_changes,
+                api: api.to_path_buf(),
+            };
+            match serve::serve(listener, settings).await {
+                Ok(never) => match never {},
+                Err(error) => chain(&error),
+            }
+        }
+        Err(error) => format!("listen on {address}: {error}"),
+    };
+    stand.send_replace(Stand::Hindered(reason));
+    sleep(RETRY).await;
+}
+
+/// What `skep ui on` waits for.
+pub fn shown(state: &ClusterState, stand: &Stand) -> Value {
+    let wanted = settings(state).ok().flatten().map(|settings| settings.listen);
+    json!({
+        "is_served": matches!(stand, Stand::On(address) if Some(*address) == wanted),
+        "problem": finding(stand).map(|finding| finding.line()),
+    })
+}
+
+/// For `skep status` and `skep doctor`.
+pub fn finding(stand: &Stand) -> Option<Finding> {
+    let Stand::Hindered(reason) = stand else {
+        return None;
+    };
+    let text = format!("this node does not serve the live page: {reason}");
+    let remedy = "free the port, or choose another: skep ui on --listen ADDRESS:PORT";
+    Some(Finding::warning("live-page", text, remedy))
+}
+
+/// A name that leads to the page, for which the gateway has a certificate. `now`: Unix seconds.
+pub async fn name(state: &ClusterState, now: i64) -> Option<String> {
+    let listen = settings(state).ok().flatten()?.listen;
+    match listen.ip().is_loopback() {
+        true => None,
+        false => named::name(state, listen, now).await,
+    }
+}
+
+/// A link to the page of this node. `time`: how long it works, such as `8h`. `now`: Unix seconds. `own`: this node's address. `name`: see
+/// [`name`].
+///
+/// # Errors
+/// If the page is off, or there are no such links.
+pub fn link(
+    state: &ClusterState,
+    stand: &Stand,
+    (own, name): (&str, Option<&str>),
+    (time, can_change): (&str, bool),
+    now: i64,
+) -> Result<Value, ApiError> {
+    let refused = |status, message: String| ApiError { status, message };
+    let settings = settings(state).map_err(|reason| refused(503, reason))?;
+    let settings = settings.ok_or_else(|| {
+        refused(
+            409,
+            "the live page is off: 'skep ui on' switches it on".to_string(),
+        )
+    })?;
+    if let Some(finding) = finding(stand) {
+        return Err(refused(503, finding.line()));
+    }
+    if can_change && !settings.allows_changes {
+        let text = "the live page is for reading only: 'skep ui on --allow-changes' changes that";
+        return Err(refused(409, text.to_string()));
+    }
+    let seconds = duration::parse(time).map(|nanos| nanos / 1_000_000_000);
+    let seconds = seconds.filter(|seconds| (1..=LONGEST).contains(seconds));
+    let seconds = seconds.ok_or_else(|| {
+        let text = format!("a link cannot work for {time:?}: expected up to 30 days, such as 30m or 8h");
+        refused(400, text)
+    })?;
+    let grant = Grant {
+        until: now + seconds,
+        can_change,
+    };
+    let token = Key::new(&settings.pem).sign(grant);
+    let fingerprint = fingerprint(&settings.pem).map_err(|error| refused(500, chain(&error)))?;
+    let host = match name {
+        Some(name) => format!("{name}:{}", settings.listen.port()),
+        None => host(settings.listen, own),
+    };
+    Ok(json!({
+        "link": format!("https://{host}/#{token}"),
+        "until": grant.until,
+        "fingerprint": name.is_none().then_some(fingerprint),
+        "listen": settings.listen.to_string(),
+        "is_local": settings.listen.ip().is_loopback(),
+        "node": own,
+    }))
+}
+
+/// Where browsers reach it. `own`: this node's address.
+fn host(listen: SocketAddr, own: &str) -> String {
+    let port = listen.port();
+    match listen.ip() {
+        IpAddr::V4(Ipv4Addr::LOCALHOST) => format!("localhost:{port}"),
+        ip if ip.is_unspecified() => match own.parse() {
+            Ok(own) => SocketAddr::new(own, port).to_string(),
+            Err(_) => format!("{own}:{port}"),
+        },
+        _ => listen.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_name_an_address_that_browsers_reach() {
+        let host = |listen: &str, own: &str| host(listen.parse().unwrap(), own);
+        assert_eq!(host("127.0.0.1:2378", "192.0.2.1"), "localhost:2378");
+        assert_eq!(host("0.0.0.0:2378", "192.0.2.1"), "192.0.2.1:2378");
+        assert_eq!(host("[::]:2378", "2001:db8::1"), "[2001:db8::1]:2378");
+        assert_eq!(host("192.0.2.9:443", "192.0.2.1"), "192.0.2.9:443");
+    }
+}

@@ -1,0 +1,77 @@
+//! The certificates of the live page, and TLS settings.
+
+use std::fmt;
+use std::sync::Arc;
+
+use ring::digest;
+use rustls::ServerConfig;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
+use skep_common::chain;
+
+/// Answers certificates and their key in PEM for a host name; `None`: there are none for it.
+pub type Named = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("the certificate of the live page is not PEM")]
+    Pem(#[from] rustls::pki_types::pem::Error),
+    #[error("the certificate of the live page cannot be used")]
+    Unfit(#[from] rustls::Error),
+}
+
+/// Chooses the certificate by the name that the browser asks for.
+struct Chooser {
+    named: Named,
+    own: Arc<CertifiedKey>,
+}
+
+impl fmt::Debug for Chooser {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Chooser").finish_non_exhaustive()
+    }
+}
+
+impl ResolvesServerCert for Chooser {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().unwrap_or_default();
+        let known = (self.named)(name).and_then(|pem| {
+            let read = read(&pem);
+            read.inspect_err(
+                |error| tracing::warn!(error = %chain(error), name, "a certificate for the live page"),
+            )
+            .ok()
+        });
+        Some(known.map_or_else(|| Arc::clone(&self.own), Arc::new))
+    }
+}
+
+/// `pem`: certificates, then the key; for all names that `named` does not know. Browsers open only a few connections of HTTP/1 to a host,
+/// and streams would take them all: so HTTP/2.
+pub fn config(pem: &str, named: Named) -> Result<Arc<ServerConfig>, CertificateError> {
+    let own = Arc::new(read(pem)?);
+    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_protocol_versions(&[&TLS13, &TLS12])?;
+    let chooser = Arc::new(Chooser { named, own });
+    let mut config = builder.with_no_client_auth().with_cert_resolver(chooser);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn read(pem: &str) -> Result<CertifiedKey, CertificateError> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
+    Ok(CertifiedKey::from_der(chain?, key, &default_provider())?)
+}
+
+/// SHA-256 of the certificate, as browsers show it.
+pub fn fingerprint(pem: &str) -> Result<String, CertificateError> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes())?;
+    let digest = digest::digest(&digest::SHA256, &der);
+    let bytes = digest.as_ref().iter().map(|byte| format!("{byte:02X}"));
+    Ok(bytes.collect::<Vec<_>>().join(":"))
+}

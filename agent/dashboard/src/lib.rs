@@ -1,0 +1,14 @@
+//! The dashboard: an HTTPS server that managers run for browsers (`skep ui on`). It serves the files in `pages/`, and proxies the page's
+//! requests to the API of its node.
+//!
+//! - [`controller`] starts and stops the server as the swarm's settings change, and chooses its certificate.
+//! - [`serve`] handles connections, sessions and headers.
+//! - [`core`] checks access tokens, decides which requests reach the API, and redacts the responses.
+
+pub mod controller;
+pub mod core;
+mod io;
+pub mod serve;
+
+pub use self::core::token;
+pub use io::tls::{CertificateError, Named, fingerprint};

@@ -1,0 +1,139 @@
+//! Serves the live page: TLS, HTTP, and their limits. `serve/visit.rs` limits the number and lifetime of connections, and
+//! `core/gate.rs` decides which API requests are allowed.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skep_common::{accept, chain};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+
+use crate::core::token::Key;
+use crate::io::tls::{self, CertificateError, Named};
+use answer::{Server, answer};
+use visit::{Visit, Visits};
+
+mod answer;
+#[cfg(test)]
+mod tests;
+mod visit;
+
+/// Streams of one connection of HTTP/2.
+const STREAMS: u32 = 64;
+/// For the head of each request, and for the answer to a ping.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// How often a silent client is asked whether it is still there.
+const PING: Duration = Duration::from_secs(30);
+/// For the answers that are under way when a connection without a valid token has to go.
+const FAREWELL: Duration = Duration::from_secs(5);
+/// Bytes of a request's head in HTTP/1. Browsers also send the cookies of the services on the same host.
+const HEAD: usize = 64 << 10;
+
+/// What the agent says.
+#[derive(Clone)]
+pub struct Settings {
+    /// Certificate and key. Whoever has them can also make links.
+    pub pem: String,
+    /// Certificates that browsers know, for some names.
+    pub named: Named,
+    /// Whether links may allow changes at all.
+    pub allows_changes: bool,
+    /// The Unix socket of this node's API.
+    pub api: PathBuf,
+}
+
+/// # Errors
+/// If the port is in use, for example. An address that this host does not have yet is no error: ingress addresses come and go.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    match address {
+        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+    }
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(1024)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Runs until it is dropped, which ends all connections.
+///
+/// # Errors
+/// If the certificate cannot be used.
+pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallible, CertificateError> {
+    let acceptor = TlsAcceptor::from(tls::config(&settings.pem, settings.named)?);
+    let server = Arc::new(Server {
+        key: Key::new(&settings.pem),
+        allows_changes: settings.allows_changes,
+        api: settings.api,
+    });
+    let visits = Visits::default();
+    let talk = |stream, client| {
+        let visit = Arc::new(visits.begin(client));
+        let connection = connection(Arc::clone(&server), Arc::clone(&visit), acceptor.clone(), stream);
+        async move {
+            tokio::select! {
+                biased;
+                () = visit.pushed_out() => {}
+                () = visit.overdue(FAREWELL) => {}
+                () = connection => {}
+            }
+        }
+    };
+    Ok(accept(&listener, &mut JoinSet::new(), talk).await)
+}
+
+async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAcceptor, stream: TcpStream) {
+    let Ok(stream) = acceptor.accept(stream).await else {
+        // A browser that does not know the certificate hangs up.
+        return;
+    };
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let service = service_fn(|request| {
+        let (server, visit) = (Arc::clone(&server), Arc::clone(&visit));
+        async move { Ok::<_, Infallible>(answer(&server, &visit, request).await) }
+    });
+    let stream = TokioIo::new(stream);
+    let ended = if is_http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS)
+            .keep_alive_interval(PING)
+            .keep_alive_timeout(PATIENCE);
+        let connection = builder.serve_connection(stream, service);
+        run(connection, &visit, http2::Connection::graceful_shutdown).await
+    } else {
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(PATIENCE)
+            .max_buf_size(HEAD);
+        let connection = builder.serve_connection(stream, service);
+        run(connection, &visit, http1::Connection::graceful_shutdown).await
+    };
+    if let Err(error) = ended {
+        tracing::debug!(error = %chain(&error), "a connection to the live page ended");
+    }
+}
+
+/// Runs a connection. When its time is over, `close` tells the client. A browser that is still loading the page then connects again.
+async fn run<C: Future>(connection: C, visit: &Visit, close: impl FnOnce(Pin<&mut C>)) -> C::Output {
+    let mut connection = pin!(connection);
+    tokio::select! {
+        ended = &mut connection => return ended,
+        () = visit.overdue(Duration::ZERO) => close(connection.as_mut()),
+    }
+    connection.await
+}

@@ -1,0 +1,34 @@
+//! The state of a task's container, as the Docker Engine reports it.
+
+/// What the Engine's health check last said about a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Health {
+    /// There is no check.
+    #[default]
+    Unchecked,
+    /// No check has succeeded yet, or the last one could not run because the container was frozen.
+    Starting,
+    Healthy,
+    Unhealthy,
+}
+
+/// Where a container is in its life.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Created,
+    Running { pid: i64 },
+    Exited { code: i64 },
+}
+
+/// A container that carries a task's label and this node's id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Container {
+    pub id: String,
+    pub task_id: String,
+    pub phase: Phase,
+    pub health: Health,
+    /// See `Task::is_data_elsewhere`.
+    pub is_data_elsewhere: bool,
+    /// The numbers of all host-mode ports, in order, if the node chose one of them. Otherwise empty.
+    pub dynamic_ports: Vec<u32>,
+}

@@ -1,0 +1,582 @@
+//! Calls the node's Docker Engine. Sets the timeouts and API versions, and has the error messages for an Engine that does not answer.
+//! Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bollard::errors::Error as BollardError;
+use bollard::models::{
+    ContainerInspectResponse, ContainerSummary, GenericResourcesInner, LocalNodeState, NetworkConnectRequest,
+    NetworkDisconnectRequest, PluginsInfo,
+};
+use bollard::query_parameters::*;
+use bollard::{ClientVersion, Docker};
+use futures_util::{Stream, StreamExt};
+use skep_host::causes::{chain, without_passwords};
+use skep_model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
+use tokio::sync::watch;
+
+use crate::core::container::Container;
+use crate::core::remap::Remap;
+
+pub mod backups;
+pub mod create;
+mod exited;
+pub mod image;
+pub mod networks;
+pub mod own_image;
+pub mod pulls;
+mod state;
+pub mod volumes;
+
+use create::{Creation, label};
+
+/// The name of Skep's network driver, and of the driver's socket.
+pub const DRIVER: &str = "skep";
+/// A call that only reads.
+const READ: Duration = Duration::from_secs(10);
+/// Creating and starting: the network driver and the disk take part.
+const CHANGE: Duration = Duration::from_secs(60);
+/// Oldest Engine we work with (20.10 speaks 1.41); newest we know how to speak.
+const OLDEST_MINOR: usize = 41;
+const NEWEST_MINOR: usize = 48;
+
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// The Engine understood and said no.
+    #[error("{message}")]
+    Refused {
+        operation: &'static str,
+        object: String,
+        status: u16,
+        message: String,
+    },
+    #[error("{operation} {object}: the Docker Engine does not answer")]
+    Unreachable {
+        operation: &'static str,
+        object: String,
+        source: Box<BollardError>,
+    },
+    #[error("{operation} {object}: no answer from the Docker Engine within {seconds} s")]
+    Deadline {
+        operation: &'static str,
+        object: String,
+        seconds: u64,
+    },
+}
+
+impl EngineError {
+    /// The Engine's HTTP status, if it answered.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            EngineError::Refused { status, .. } => Some(*status),
+            _ => None,
+        }
+    }
+}
+
+/// What the agent wants to know of `/info`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EngineInfo {
+    pub swarm_active: bool,
+    /// Containers go on while the Engine restarts.
+    pub live_restore: bool,
+    pub storage_driver: String,
+    /// Where images and containers are.
+    pub data_root: PathBuf,
+    /// The kernel can limit the memory of containers.
+    pub limits_memory: bool,
+    pub description: NodeDescription,
+}
+
+/// Something happened to a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContainerEvent {
+    pub container_id: String,
+    pub action: String,
+    /// Empty for a plain container.
+    pub task_id: String,
+    /// Of a container that died.
+    pub exit_code: Option<i64>,
+}
+
+/// Connections are made per call: the Engine may come and go.
+#[derive(Clone, Debug)]
+pub struct Engine {
+    socket: PathBuf,
+    api_minor: Arc<AtomicUsize>,
+    remap: watch::Sender<Remap>,
+}
+
+impl Engine {
+    pub fn new(socket: PathBuf) -> Engine {
+        Engine {
+            socket,
+            api_minor: Arc::new(AtomicUsize::new(OLDEST_MINOR)),
+            remap: watch::Sender::default(),
+        }
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    /// The Engine speaks version 1.x of its API, as far as we know how to.
+    pub fn api_minor(&self) -> usize {
+        self.api_minor.load(Ordering::Relaxed)
+    }
+
+    /// Who root in a container is on the host, as of the last [`Engine::info`].
+    pub fn remap(&self) -> Remap {
+        *self.remap.borrow()
+    }
+
+    fn client(&self, operation: &'static str, object: &str) -> Result<Docker, EngineError> {
+        let version = ClientVersion {
+            major_version: 1,
+            minor_version: self.api_minor(),
+        };
+        // bollard's own timeout only has to be longer than any of ours.
+        Docker::connect_with_unix(&self.socket.to_string_lossy(), 3600, &version)
+            .map_err(|source| failed(operation, object, source))
+    }
+
+    /// Agrees on an API version. Call it whenever the Engine may be another than before.
+    ///
+    /// # Errors
+    /// [`EngineError`]; the version stays as it was.
+    pub async fn negotiate(&self) -> Result<(), EngineError> {
+        let docker = self.client("ask the version of", "the Docker Engine")?;
+        let version = within("ask the version of", "the Docker Engine", READ, docker.version()).await?;
+        let newest = version
+            .api_version
+            .as_deref()
+            .and_then(|v| v.strip_prefix("1.")?.parse().ok());
+        let newest: usize = newest.unwrap_or(OLDEST_MINOR);
+        self.api_minor
+            .store(newest.clamp(OLDEST_MINOR, NEWEST_MINOR), Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub async fn info(&self) -> Result<EngineInfo, EngineError> {
+        let docker = self.client("ask", "the Docker Engine")?;
+        let info = within("ask", "the Docker Engine", READ, docker.info()).await?;
+        let state = info.swarm.as_ref().and_then(|s| s.local_node_state);
+        let inactive = matches!(
+            state,
+            None | Some(LocalNodeState::EMPTY | LocalNodeState::INACTIVE)
+        );
+        let data_root = PathBuf::from(info.docker_root_dir.unwrap_or_default());
+        let security = info.security_options.unwrap_or_default();
+        self.remap.send_replace(Remap::of(&security, &data_root));
+        let labels = info.labels.unwrap_or_default();
+        let plugins = plugins(info.plugins.unwrap_or_default());
+        let description = NodeDescription {
+            hostname: info.name.unwrap_or_default(),
+            platform: Some(Platform {
+                architecture: info.architecture.unwrap_or_default(),
+                os: info.os_type.unwrap_or_default(),
+            }),
+            nano_cpus: info.ncpu.unwrap_or(0) * 1_000_000_000,
+            memory: info.mem_total.unwrap_or(0),
+            engine_version: info.server_version.unwrap_or_default(),
+            engine_labels: labels
+                .iter()
+                .filter_map(|l| l.split_once('='))
+                .map(pair)
+                .collect(),
+            plugins,
+            generic: info
+                .generic_resources
+                .unwrap_or_default()
+                .into_iter()
+                .filter_map(generic_resource)
+                .collect(),
+            ..NodeDescription::default()
+        };
+        Ok(EngineInfo {
+            swarm_active: !inactive,
+            live_restore: info.live_restore_enabled.unwrap_or(false),
+            storage_driver: info.driver.unwrap_or_default(),
+            data_root,
+            limits_memory: info.memory_limit.unwrap_or(true),
+            description,
+        })
+    }
+
+    /// Has the Engine look for volume drivers that announced themselves by a file: it learns of them by using them, and lists all
+    /// volumes by asking each. Network drivers, ours among them, are found as well, so that a file whose driver is gone holds no
+    /// later list up.
+    pub async fn find_volume_drivers(&self) -> Result<(), EngineError> {
+        let docker = self.client("find drivers of", "the Docker Engine")?;
+        let none = HashMap::from([("name", vec!["no volume has this name"])]);
+        let options = ListVolumesOptionsBuilder::default().filters(&none).build();
+        let call = docker.list_volumes(Some(options));
+        within("find drivers of", "the Docker Engine", CHANGE, call).await?;
+        Ok(())
+    }
+
+    /// Ids of all containers, stopped ones included; only those with `label` (`key` or `key=value`) if it is given.
+    pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
+        let list = self.list(true, label.map(|label| ("label", label))).await?;
+        Ok(list.into_iter().filter_map(|c| c.id).collect())
+    }
+
+    /// Names of the running containers that belong to no task.
+    pub async fn running_plain_containers(&self) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, None).await?;
+        let is_task = |container: &ContainerSummary| {
+            let labels = container.labels.as_ref();
+            labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
+        };
+        let plain = list.into_iter().filter(|container| !is_task(container));
+        let names = plain.filter_map(|container| container.names?.pop());
+        Ok(names
+            .map(|name| name.trim_start_matches('/').to_string())
+            .collect())
+    }
+
+    /// Name and id of each service of the Engine's own swarm. Only its managers answer.
+    pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
+        let docker = self.client("list", "services")?;
+        let call = docker.list_services(None::<ListServicesOptions>);
+        let services = within("list", "services", READ, call).await?.into_iter();
+        Ok(services
+            .filter_map(|service| Some((service.spec?.name?, service.id?)))
+            .collect())
+    }
+
+    /// Ids of the containers that run on a network.
+    pub async fn users_of(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, Some(("network", network_id))).await?;
+        Ok(list.into_iter().filter_map(|c| c.id).collect())
+    }
+
+    /// Names of the running containers that have mounted one of these paths of the host.
+    pub async fn containers_that_mount(&self, paths: &[&str]) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, None).await?;
+        let has_mounted = |container: &ContainerSummary| {
+            let mut mounts = container.mounts.iter().flatten();
+            mounts.any(|mount| {
+                mount
+                    .source
+                    .as_deref()
+                    .is_some_and(|source| paths.contains(&source))
+            })
+        };
+        let found = list.into_iter().filter(has_mounted);
+        let names = found.filter_map(|container| container.names?.into_iter().next());
+        Ok(names
+            .map(|name| name.trim_start_matches('/').to_string())
+            .collect())
+    }
+
+    async fn list(
+        &self,
+        with_ended: bool,
+        filter: Option<(&str, &str)>,
+    ) -> Result<Vec<ContainerSummary>, EngineError> {
+        let docker = self.client("list", "containers")?;
+        let mut options = ListContainersOptionsBuilder::default().all(with_ended);
+        if let Some((key, value)) = filter {
+            options = options.filters(&HashMap::from([(key, vec![value])]));
+        }
+        let call = docker.list_containers(Some(options.build()));
+        within("list", "containers", READ, call).await
+    }
+
+    pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
+        let docker = self.client("inspect", id)?;
+        within("inspect", id, READ, docker.inspect_container(id, None)).await
+    }
+
+    /// The rows of all containers of tasks, also of a swarm that this node has forgotten. Rows have no process id.
+    pub async fn task_rows(&self) -> Result<Vec<Container>, EngineError> {
+        let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
+        Ok(rows.into_iter().filter_map(state::listed).collect())
+    }
+
+    /// One container, if it is there and belongs to a task.
+    pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
+        match self.inspect(id).await {
+            Ok(answer) => Ok(state::inspected(answer)),
+            Err(error) if error.status() == Some(404) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Path of a container's network namespace; None while it has none.
+    pub async fn sandbox(&self, id: &str) -> Result<Option<String>, EngineError> {
+        let answer = self.inspect(id).await?;
+        let key = answer.network_settings.and_then(|settings| settings.sandbox_key);
+        Ok(key.filter(|key| !key.is_empty()))
+    }
+
+    /// The container's host name.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn hostname(&self, id: &str) -> Result<String, EngineError> {
+        let config = self.inspect(id).await?.config;
+        Ok(config.and_then(|config| config.hostname).unwrap_or_default())
+    }
+
+    /// Creates a task's container on all its networks. Answers its id.
+    ///
+    /// # Errors
+    /// [`EngineError`]. When a network cannot be joined the container is removed again.
+    pub async fn create(&self, creation: Creation) -> Result<String, EngineError> {
+        let docker = self.client("create", &creation.name)?;
+        let options = CreateContainerOptionsBuilder::default()
+            .name(&creation.name)
+            .build();
+        let call = docker.create_container(Some(options), creation.body);
+        let id = within("create", &creation.name, CHANGE, call).await?.id;
+        for (network, mut request) in creation.connect {
+            request.container = id.clone();
+            let joined = within(
+                "connect to a network",
+                &creation.name,
+                CHANGE,
+                docker.connect_network(&network, request),
+            );
+            if let Err(error) = joined.await {
+                if let Err(second) = self.remove(&id).await {
+                    tracing::warn!(container = %id, error = %chain(&second), "remove a half-made container");
+                }
+                return Err(error);
+            }
+        }
+        Ok(id)
+    }
+
+    /// Connects a container that runs to networks of its task, by Engine id, and disconnects it from all others.
+    ///
+    /// # Errors
+    /// The first that a network met; the others are tried all the same.
+    pub async fn connect(
+        &self,
+        id: &str,
+        wanted: &[(String, &NetworkAttachment)],
+    ) -> Result<(), EngineError> {
+        let docker = self.client("inspect", id)?;
+        let answer = self.inspect(id).await?;
+        let networks = answer.network_settings.and_then(|settings| settings.networks);
+        let networks = networks.unwrap_or_default().into_values();
+        let present: BTreeSet<String> = networks.filter_map(|network| network.network_id).collect();
+        let mut result = Ok(());
+        for network in present
+            .iter()
+            .filter(|id| !wanted.iter().any(|(other, _)| other == *id))
+        {
+            let request = NetworkDisconnectRequest {
+                container: id.to_string(),
+                force: None,
+            };
+            let left = docker.disconnect_network(network, request);
+            result = result.and(within("disconnect from a network", id, CHANGE, left).await);
+        }
+        for (network, attachment) in wanted.iter().filter(|(id, _)| !present.contains(id)) {
+            let request = NetworkConnectRequest {
+                container: id.to_string(),
+                endpoint_config: Some(create::address(attachment)),
+            };
+            let joined = docker.connect_network(network, request);
+            result = result.and(within("connect to a network", id, CHANGE, joined).await);
+        }
+        result
+    }
+
+    pub async fn start(&self, id: &str) -> Result<(), EngineError> {
+        let docker = self.client("start", id)?;
+        within("start", id, CHANGE, docker.start_container(id, None)).await
+    }
+
+    /// Stop signal, then kill after `grace`. Stopped or gone is success.
+    pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
+        let docker = self.client("stop", id)?;
+        let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
+        let options = StopContainerOptionsBuilder::default().t(seconds).build();
+        gone_is_fine(
+            within(
+                "stop",
+                id,
+                grace + CHANGE,
+                docker.stop_container(id, Some(options)),
+            )
+            .await,
+        )
+    }
+
+    /// Removes a container with its anonymous volumes, killing it if it runs. Gone is success.
+    pub async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        let docker = self.client("remove", id)?;
+        let options = RemoveContainerOptionsBuilder::default()
+            .force(true)
+            .v(true)
+            .build();
+        gone_is_fine(within("remove", id, CHANGE, docker.remove_container(id, Some(options))).await)
+    }
+
+    /// Something of the Engine itself changed: its configuration, or a plugin. Ends when the Engine goes.
+    pub fn changes(&self) -> Result<impl Stream<Item = Result<(), EngineError>> + use<>, EngineError> {
+        let docker = self.client("follow events of", "the Docker Engine")?;
+        let filters = HashMap::from([("type", vec!["daemon", "plugin"])]);
+        let options = EventsOptionsBuilder::default().filters(&filters).build();
+        let stream = docker.events(Some(options));
+        Ok(stream.map(|event| match event {
+            Ok(_) => Ok(()),
+            Err(source) => Err(failed("follow events of", "the Docker Engine", source)),
+        }))
+    }
+
+    /// Container events from now on; ends when the Engine goes.
+    pub fn events(
+        &self,
+    ) -> Result<impl Stream<Item = Result<ContainerEvent, EngineError>> + use<>, EngineError> {
+        let docker = self.client("follow events of", "the Docker Engine")?;
+        let filters = HashMap::from([
+            ("type", vec!["container"]),
+            (
+                "event",
+                vec!["create", "start", "die", "destroy", "rename", "health_status"],
+            ),
+        ]);
+        let options = EventsOptionsBuilder::default().filters(&filters).build();
+        let stream = docker.events(Some(options)).map(|event| {
+            let event = event.map_err(|source| failed("follow events of", "the Docker Engine", source))?;
+            let actor = event.actor.unwrap_or_default();
+            let mut attributes = actor.attributes.unwrap_or_default();
+            Ok(ContainerEvent {
+                container_id: actor.id.unwrap_or_default(),
+                action: event.action.unwrap_or_default(),
+                task_id: attributes.remove(label::TASK_ID).unwrap_or_default(),
+                exit_code: attributes.get("exitCode").and_then(|code| code.parse().ok()),
+            })
+        });
+        Ok(stream)
+    }
+}
+
+fn pair((key, value): (&str, &str)) -> (String, String) {
+    (key.to_string(), value.to_string())
+}
+
+fn gone_is_fine(result: Result<(), EngineError>) -> Result<(), EngineError> {
+    match result {
+        Err(error) if error.status() == Some(404) => Ok(()),
+        other => other,
+    }
+}
+
+async fn within<T>(
+    operation: &'static str,
+    object: &str,
+    deadline: Duration,
+    call: impl Future<Output = Result<T, BollardError>>,
+) -> Result<T, EngineError> {
+    match tokio::time::timeout(deadline, call).await {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(source)) => Err(failed(operation, object, source)),
+        Err(_) => Err(EngineError::Deadline {
+            operation,
+            object: object.to_string(),
+            seconds: deadline.as_secs(),
+        }),
+    }
+}
+
+fn failed(operation: &'static str, object: &str, source: BollardError) -> EngineError {
+    let object = object.to_string();
+    match source {
+        BollardError::DockerResponseServerError { status_code, message } => EngineError::Refused {
+            operation,
+            object,
+            status: status_code,
+            message: without_passwords(&message),
+        },
+        // Told within an answer that had begun well.
+        BollardError::DockerStreamError { error } => EngineError::Refused {
+            operation,
+            object,
+            status: 200,
+            message: error,
+        },
+        source => EngineError::Unreachable {
+            operation,
+            object,
+            source: Box::new(source),
+        },
+    }
+}
+
+/// `Type/Name` pairs in Swarm's order, the driver of overlay networks among them (moby
+/// daemon/cluster/executor/container/executor.go `Describe`). The Engine knows it by our own name, from its first network on.
+fn plugins(info: PluginsInfo) -> Vec<String> {
+    let kinds = [
+        ("Authorization", info.authorization),
+        ("Log", info.log),
+        ("Network", info.network),
+        ("Volume", info.volume),
+    ];
+    let told = kinds.into_iter().flat_map(|(kind, names)| {
+        let names = names.unwrap_or_default().into_iter();
+        names.map(move |name| format!("{kind}/{name}"))
+    });
+    let own = format!("Network/{DRIVER}");
+    let told = told.filter(|name| *name != own);
+    let all: BTreeSet<String> = told.chain(["Network/overlay".to_string()]).collect();
+    all.into_iter().collect()
+}
+
+/// `None` for what is neither an amount nor a name.
+fn generic_resource(told: GenericResourcesInner) -> Option<GenericResource> {
+    match (told.discrete_resource_spec, told.named_resource_spec) {
+        (Some(discrete), _) => Some(GenericResource {
+            kind: discrete.kind?,
+            name: None,
+            amount: discrete.value?,
+        }),
+        (None, Some(named)) => Some(GenericResource {
+            kind: named.kind?,
+            name: Some(named.value?),
+            amount: 0,
+        }),
+        (None, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_host::causes::chain;
+
+    use super::*;
+
+    #[test]
+    fn our_driver_is_told_as_that_of_overlay_networks() {
+        let info = PluginsInfo {
+            network: Some(["bridge", DRIVER].map(String::from).to_vec()),
+            ..PluginsInfo::default()
+        };
+        assert_eq!(plugins(info), ["Network/bridge", "Network/overlay"]);
+    }
+
+    #[tokio::test]
+    async fn users_read_no_words_of_libraries() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("engine.sock");
+        // The socket exists, but nobody listens on it.
+        tokio::net::UnixSocket::new_stream()
+            .unwrap()
+            .bind(&socket)
+            .unwrap();
+        let text = chain(&Engine::new(socket).info().await.unwrap_err());
+        assert_eq!(
+            text,
+            "ask the Docker Engine: the Docker Engine does not answer: connection refused"
+        );
+    }
+}

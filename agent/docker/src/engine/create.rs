@@ -1,0 +1,341 @@
+//! Translates a task into a container's configuration, such as its environment, limits, host-mode ports, DNS, security options and log
+//! driver. May reject the task, for example if the Docker Engine is too old for an option. Mounts are in `create/mounts.rs`. Follows
+//! moby (daemon/cluster/executor/container/container.go).
+
+use std::collections::{BTreeMap, HashMap};
+
+use bollard::models::*;
+use skep_model::{
+    AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SECOND,
+    SeccompMode, TaskItem, Word, v4, v6,
+};
+use skep_orchestrator::template::TemplateValues;
+use skep_orchestrator::template::spec::expand_spec;
+
+mod context;
+mod mounts;
+
+pub use context::{CreationError, NodeContext};
+use mounts::mounts;
+
+/// Names of the labels that Swarm puts on every container of a task.
+pub mod label {
+    pub const TASK: &str = "com.docker.swarm.task";
+    pub const TASK_ID: &str = "com.docker.swarm.task.id";
+    pub const TASK_NAME: &str = "com.docker.swarm.task.name";
+    pub const NODE_ID: &str = "com.docker.swarm.node.id";
+    pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
+    pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
+    /// Marks a container whose volumes look local in the task's spec, but have another driver or options on this node.
+    pub const DATA_ELSEWHERE: &str = "skep.volume.elsewhere";
+    /// Stores `Container::dynamic_ports`, separated by commas.
+    pub const DYNAMIC_PORTS: &str = "com.docker.skep.ports";
+}
+
+/// What the Engine is asked for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Creation {
+    pub name: String,
+    pub body: ContainerCreateBody,
+    /// Networks after the first: Engine 20.10 takes one at create.
+    pub connect: Vec<(String, NetworkConnectRequest)>,
+}
+
+/// What can be told before the image is there and the task's networks are.
+pub fn check(task: &TaskItem, context: &NodeContext) -> Result<(), CreationError> {
+    let spec = expand_spec(
+        &task.spec.container,
+        &values(task, context, &task.name(&context.node_id)),
+    )?;
+    spec.mounts.iter().try_for_each(mounts::check)
+}
+
+pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, CreationError> {
+    let name = task.name(&context.node_id);
+    let spec = &expand_spec(&task.spec.container, &values(task, context, &name))?;
+    let mut env = spec.env.clone();
+    env.extend(resource_env(&task.generic));
+    let mut networks = context.networks.iter();
+    let first = networks.next();
+    let mut host_config = host_config(task, spec, context)?;
+    host_config.network_mode = first.map(|(id, _)| id.clone());
+    let endpoints = first
+        .map(|(id, attachment)| Ok::<_, CreationError>((id.clone(), endpoint(task, attachment.as_ref())?)));
+    let connect: Result<Vec<_>, CreationError> = networks
+        .map(|(id, attachment)| {
+            let request = NetworkConnectRequest {
+                container: String::new(),
+                endpoint_config: Some(endpoint(task, attachment.as_ref())?),
+            };
+            Ok((id.clone(), request))
+        })
+        .collect();
+    let body = ContainerCreateBody {
+        hostname: text(&spec.hostname),
+        user: text(&spec.user),
+        tty: Some(spec.tty),
+        open_stdin: Some(spec.open_stdin),
+        env: Some(env),
+        entrypoint: list(&spec.command),
+        cmd: list(&spec.args),
+        image: Some(spec.image.clone()),
+        working_dir: text(&spec.dir),
+        labels: Some(labels(task, context, &name)),
+        exposed_ports: Some(host_ports(task).map(container_port).collect()),
+        stop_signal: text(&spec.stop_signal),
+        // Docker uses this when the host shuts down.
+        stop_timeout: spec
+            .stop_grace_period
+            .filter(|grace| *grace >= 0)
+            .map(|grace| grace / SECOND),
+        healthcheck: spec.healthcheck.as_ref().map(health),
+        networking_config: Some(NetworkingConfig {
+            endpoints_config: Some(endpoints.transpose()?.into_iter().collect()),
+        }),
+        host_config: Some(host_config),
+        ..ContainerCreateBody::default()
+    };
+    Ok(Creation {
+        name,
+        body,
+        connect: connect?,
+    })
+}
+
+/// What is absent is what the image says, else the Engine's default.
+fn health(config: &skep_model::HealthConfig) -> HealthConfig {
+    let set = |value: i64| (value != 0).then_some(value);
+    HealthConfig {
+        test: Some(config.test.clone()).filter(|t| !t.is_empty()),
+        interval: set(config.interval),
+        timeout: set(config.timeout),
+        retries: set(config.retries),
+        start_period: set(config.start_period),
+        start_interval: set(config.start_interval),
+    }
+}
+
+/// `DOCKER_RESOURCE_GPU=UUID-1,UUID-2`, one for each kind (swarmkit api/genericresource/string.go `EnvFormat`).
+fn resource_env(resources: &[GenericResource]) -> Vec<String> {
+    let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for resource in resources {
+        let value = resource.name.clone();
+        let value = value.unwrap_or_else(|| resource.amount.to_string());
+        values.entry(&resource.kind).or_default().push(value);
+    }
+    values
+        .into_iter()
+        .map(|(kind, values)| format!("DOCKER_RESOURCE_{}={}", kind.to_uppercase(), values.join(",")))
+        .collect()
+}
+
+fn host_ports(task: &TaskItem) -> impl Iterator<Item = &PortConfig> {
+    task.ports
+        .iter()
+        .filter(|p| p.publish_mode() == PublishMode::Host)
+}
+
+/// `80/tcp`, as the Engine names a port.
+fn container_port(port: &PortConfig) -> String {
+    format!("{}/{}", port.target_port, port.protocol().word())
+}
+
+fn port_bindings(task: &TaskItem) -> PortMap {
+    let mut bindings = PortMap::new();
+    for port in host_ports(task) {
+        let binding = PortBinding {
+            host_ip: None,
+            host_port: Some(port.published_port.to_string()),
+        };
+        let of_port = bindings.entry(container_port(port)).or_default();
+        of_port.get_or_insert_default().push(binding);
+    }
+    bindings
+}
+
+fn text(value: &str) -> Option<String> {
+    (!value.is_empty()).then(|| value.to_string())
+}
+
+fn list(values: &[String]) -> Option<Vec<String>> {
+    (!values.is_empty()).then(|| values.to_vec())
+}
+
+/// What the task's templates can ask for; `name` is its own.
+pub fn values<'a>(task: &'a TaskItem, context: &'a NodeContext, name: &'a str) -> TemplateValues<'a> {
+    TemplateValues {
+        service_id: &task.service_id,
+        service_name: &task.service.name,
+        service_labels: Some(&task.service.labels),
+        node_id: &context.node_id,
+        node_hostname: &task.node_hostname,
+        node_os: &context.os,
+        node_architecture: &context.architecture,
+        task_id: &task.id,
+        task_name: name,
+        task_slot: task.place(&context.node_id),
+    }
+}
+
+/// Swarm's labels win over the user's.
+fn labels(task: &TaskItem, context: &NodeContext, name: &str) -> HashMap<String, String> {
+    let user = task
+        .spec
+        .container
+        .labels
+        .iter()
+        .map(|(k, v)| (k.clone(), v.clone()));
+    let system = [
+        (label::TASK, ""),
+        (label::TASK_ID, task.id.as_str()),
+        (label::TASK_NAME, name),
+        (label::NODE_ID, context.node_id.as_str()),
+        (label::SERVICE_ID, task.service_id.as_str()),
+        (label::SERVICE_NAME, task.service.name.as_str()),
+    ];
+    user.chain(system.map(|(k, v)| (k.to_string(), v.to_string())))
+        .collect()
+}
+
+/// `spec` is the task's own with its templates expanded.
+fn host_config(
+    task: &TaskItem,
+    spec: &ContainerSpec,
+    context: &NodeContext,
+) -> Result<HostConfig, CreationError> {
+    let resources = task.spec.resources.clone().unwrap_or_default();
+    // Reservations are the scheduler's alone.
+    let limits = resources.limits.unwrap_or_default();
+    let above_zero = |value: i64| (value > 0).then_some(value);
+    // The Engine counts memory and swap together; -1 is without limit.
+    let memory_swap = resources
+        .swap
+        .map(|swap| if swap < 0 { -1 } else { limits.memory + swap });
+    let log_driver = task.spec.log_driver.as_ref().or(task.default_log_driver.as_ref());
+    let log_config = log_driver.map(|driver| HostConfigLogConfig {
+        typ: Some(driver.name.clone()),
+        config: Some(driver.options.clone().into_iter().collect()),
+    });
+    let ulimits = spec.ulimits.iter().map(|u| ResourcesUlimits {
+        name: Some(u.name.clone()),
+        soft: Some(u.soft),
+        hard: Some(u.hard),
+    });
+    // On an overlay, too: what the swarm does not know is asked through the Engine's own resolver there.
+    let dns = spec.dns.clone().unwrap_or_default();
+    Ok(HostConfig {
+        nano_cpus: above_zero(limits.nano_cpus),
+        memory: above_zero(limits.memory),
+        memory_swap: memory_swap.filter(|_| limits.memory > 0),
+        memory_swappiness: resources.memory_swappiness,
+        oom_score_adj: Some(spec.oom_score_adj).filter(|score| *score != 0),
+        security_opt: list(&security_options(spec)),
+        pids_limit: above_zero(limits.pids),
+        init: spec.init,
+        ulimits: Some(ulimits.collect::<Vec<_>>()).filter(|u| !u.is_empty()),
+        log_config,
+        mounts: Some(mounts(spec, context)?),
+        port_bindings: Some(port_bindings(task)),
+        cap_add: list(&spec.capability_add),
+        cap_drop: list(&spec.capability_drop),
+        dns: list(&dns.nameservers),
+        dns_search: list(&dns.search),
+        dns_options: list(&dns.options),
+        extra_hosts: list(&extra_hosts(&spec.hosts)),
+        group_add: list(&spec.groups),
+        readonly_rootfs: Some(spec.read_only),
+        sysctls: Some(spec.sysctls.clone().into_iter().collect::<HashMap<_, _>>()).filter(|s| !s.is_empty()),
+        ..HostConfig::default()
+    })
+}
+
+/// moby daemon/cluster/executor/container/container.go `applyPrivileges`.
+fn security_options(spec: &ContainerSpec) -> Vec<String> {
+    let privileges = spec.privileges.clone().unwrap_or_default();
+    let mut options = Vec::new();
+    if let Some(context) = privileges.selinux {
+        if context.disable {
+            options.push("label=disable".to_string());
+        }
+        let parts = [
+            ("user", context.user),
+            ("role", context.role),
+            ("level", context.level),
+            ("type", context.kind),
+        ];
+        let given = parts.into_iter().filter(|(_, value)| !value.is_empty());
+        options.extend(given.map(|(name, value)| format!("label={name}:{value}")));
+    }
+    let seccomp = privileges.seccomp.unwrap_or_default();
+    match seccomp.mode() {
+        SeccompMode::Default => {}
+        SeccompMode::Unconfined => options.push("seccomp=unconfined".to_string()),
+        SeccompMode::Custom => {
+            let profile = String::from_utf8_lossy(&seccomp.profile);
+            options.push(format!("seccomp={profile}"));
+        }
+    }
+    if privileges
+        .app_armor
+        .is_some_and(|app_armor| app_armor.mode() == AppArmorMode::Disabled)
+    {
+        options.push("apparmor=unconfined".to_string());
+    }
+    if privileges.no_new_privileges {
+        options.push("no-new-privileges=true".to_string());
+    }
+    options
+}
+
+/// The API has `IP name alias...`, the Engine wants `name:ip`.
+fn extra_hosts(hosts: &[String]) -> Vec<String> {
+    let entry = |line: &String| -> Vec<String> {
+        let mut words = line.split_whitespace();
+        let Some(ip) = words.next() else { return Vec::new() };
+        words.map(|name| format!("{name}:{ip}")).collect()
+    };
+    hosts.iter().flat_map(entry).collect()
+}
+
+/// A fixed address; no aliases: the Engine's resolver must not answer service names (it knows no VIP). Driver options are
+/// the Engine's to read: it knows some for networks of any driver.
+fn endpoint(
+    task: &TaskItem,
+    attachment: Option<&NetworkAttachment>,
+) -> Result<EndpointSettings, CreationError> {
+    let Some(attachment) = attachment else {
+        return Ok(EndpointSettings::default());
+    };
+    let mut asked = task.spec.networks.iter();
+    let asked = asked.find(|n| n.target == attachment.network_id);
+    let options = asked.map(|n| n.driver_opts.clone()).unwrap_or_default();
+    let options = Some(options.into_iter().collect()).filter(|o: &HashMap<_, _>| !o.is_empty());
+    if v4(&attachment.addresses).is_none() {
+        // The Engine gives the address, and answers these names to its other containers there.
+        let aliases = asked.map(|n| n.aliases.clone()).unwrap_or_default();
+        return Ok(EndpointSettings {
+            aliases: Some([vec![task.service.name.clone()], aliases].concat()),
+            driver_opts: options,
+            ..EndpointSettings::default()
+        });
+    }
+    Ok(EndpointSettings {
+        driver_opts: options,
+        ..address(attachment)
+    })
+}
+
+/// A fixed address on an overlay.
+pub fn address(attachment: &NetworkAttachment) -> EndpointSettings {
+    EndpointSettings {
+        ipam_config: Some(EndpointIpamConfig {
+            ipv4_address: v4(&attachment.addresses).map(|address| address.to_string()),
+            ipv6_address: v6(&attachment.addresses).map(|address| address.to_string()),
+            ..EndpointIpamConfig::default()
+        }),
+        ..EndpointSettings::default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

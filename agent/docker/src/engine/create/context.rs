@@ -1,0 +1,40 @@
+//! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to create it.
+
+use skep_model::NetworkAttachment;
+use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::template::spec::ExpandError;
+
+use crate::task_files::Placed;
+
+/// What the node adds to a task.
+#[derive(Clone, Debug, Default)]
+pub struct NodeContext {
+    pub node_id: String,
+    pub os: String,
+    pub architecture: String,
+    /// The Engine speaks version 1.x of its API.
+    pub api_minor: usize,
+    pub sockets: Sockets,
+    /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
+    pub etc_files: Vec<Placed>,
+    /// The task's secrets and configs.
+    pub files: Vec<Placed>,
+    /// Engine network of each of the task's networks, in the task's order; none is the Engine's own bridge.
+    pub networks: Vec<(String, Option<NetworkAttachment>)>,
+}
+
+/// Why no container can be made of a task. The task is REJECTED with this text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CreationError {
+    #[error(transparent)]
+    Template(#[from] ExpandError),
+    #[error("{0}")]
+    Mount(String),
+    /// An older Engine would leave it out without a word.
+    #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
+    Engine {
+        option: &'static str,
+        since: usize,
+        have: usize,
+    },
+}

@@ -1,0 +1,184 @@
+//! Builds the mounts of a task's container. Adds resolv.conf, hosts, secrets and configs to its own mounts. Skep's API socket replaces
+//! a mounted Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bollard::models::*;
+use skep_model::json::is_empty;
+use skep_model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, VolumeOptions, Word};
+use skep_orchestrator::sockets;
+
+use super::context::{CreationError, NodeContext};
+
+/// Fails if the node's Engine is too old for an option of a mount.
+pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreationError> {
+    let mut mounts = Vec::with_capacity(spec.mounts.len() + context.files.len() + 1);
+    for wanted in &spec.mounts {
+        mounts.push(mount(wanted, spec, context)?);
+    }
+    let files = context.files.iter().map(|(path, target)| Mount {
+        read_only: Some(true),
+        ..file_mount(path, target)
+    });
+    mounts.extend(files);
+    for (path, target) in &context.etc_files {
+        if mounts.iter().all(|mount| mount.target.as_ref() != Some(target)) {
+            mounts.push(Mount {
+                read_only: spec.read_only.then_some(true),
+                ..file_mount(path, target)
+            });
+        }
+    }
+    Ok(mounts)
+}
+
+fn file_mount(path: &Path, target: &str) -> Mount {
+    Mount {
+        typ: Some(MountType::BIND),
+        source: Some(path.to_string_lossy().into_owned()),
+        target: Some(target.to_string()),
+        ..Mount::default()
+    }
+}
+
+fn mount(wanted: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Result<Mount, CreationError> {
+    check_engine(wanted, context.api_minor)?;
+    let typ = match wanted.kind() {
+        MountKind::Bind => MountType::BIND,
+        MountKind::Volume => MountType::VOLUME,
+        MountKind::Tmpfs => MountType::TMPFS,
+    };
+    let mut source = wanted.source.clone();
+    let label = spec.labels.get(sockets::LABEL).map(String::as_str);
+    if typ == MountType::BIND
+        && let Some(socket) = context.sockets.in_place_of(&source, label)
+    {
+        source = socket.to_string();
+    }
+    Ok(Mount {
+        typ: Some(typ),
+        source: (!source.is_empty()).then_some(source),
+        target: Some(wanted.target.clone()),
+        read_only: Some(wanted.read_only),
+        bind_options: (typ == MountType::BIND).then(|| bind_options(wanted)),
+        volume_options: (typ == MountType::VOLUME).then(|| volume_options(wanted)),
+        tmpfs_options: (typ == MountType::TMPFS).then(|| MountTmpfsOptions {
+            size_bytes: Some(wanted.tmpfs.size).filter(|size| *size != 0),
+            mode: Some(i64::from(wanted.tmpfs.mode)).filter(|mode| *mode != 0),
+            options: Some(wanted.tmpfs.options.iter().map(|o| o.words.clone()).collect())
+                .filter(|options: &Vec<_>| !options.is_empty()),
+        }),
+        ..Mount::default()
+    })
+}
+
+/// Fails if no node could make the mount, in the Engine's words: moby
+/// daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
+pub fn check(mount: &MountSpec) -> Result<(), CreationError> {
+    let MountSpec { source, target, .. } = mount;
+    let wrong = |text: String| Err(CreationError::Mount(text));
+    let config = |reason: &str| {
+        wrong(format!(
+            "invalid mount config for type {:?}: {reason}",
+            mount.kind().word()
+        ))
+    };
+    if !target.starts_with('/') {
+        return wrong(format!(
+            "invalid mount target, must be an absolute path: {target}"
+        ));
+    }
+    match mount.kind() {
+        MountKind::Bind if !source.starts_with('/') => wrong(format!(
+            "invalid bind mount source, must be an absolute path: {source}"
+        )),
+        MountKind::Volume if source.starts_with('/') => wrong(format!(
+            "invalid volume mount source, must not be an absolute path: {source}"
+        )),
+        MountKind::Tmpfs if !source.is_empty() => {
+            wrong("invalid tmpfs source, source must be empty".to_string())
+        }
+        MountKind::Volume if !mount.volume.subpath.is_empty() && source.is_empty() => {
+            config("must not set Subpath when using anonymous volumes")
+        }
+        kind => match foreign_options(mount, kind) {
+            Some(name) => config(&format!("field {name} must not be specified")),
+            None => Ok(()),
+        },
+    }
+}
+
+/// Options of another kind of mount than `kind`.
+fn foreign_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str> {
+    let options = [
+        (MountKind::Bind, !is_empty(&mount.bind), "BindOptions"),
+        (MountKind::Volume, !is_empty(&mount.volume), "VolumeOptions"),
+        (MountKind::Tmpfs, !is_empty(&mount.tmpfs), "TmpfsOptions"),
+    ];
+    let foreign = options.iter().find(|(of, has, _)| *of != kind && *has);
+    foreign.map(|(.., name)| *name)
+}
+
+/// Versions: moby api/docs/CHANGELOG.md.
+fn check_engine(wanted: &MountSpec, have: usize) -> Result<(), CreationError> {
+    let options = [
+        (
+            wanted.bind.create_mountpoint,
+            42,
+            "making the source of a bind mount",
+        ),
+        (
+            wanted.bind.read_only_force_recursive,
+            44,
+            "a bind mount that is read-only throughout",
+        ),
+        (!wanted.volume.subpath.is_empty(), 45, "a subpath of a volume"),
+        (!wanted.tmpfs.options.is_empty(), 46, "an option of a tmpfs mount"),
+    ];
+    match options
+        .into_iter()
+        .find(|(asked, since, _)| *asked && have < *since)
+    {
+        Some((_, since, option)) => Err(CreationError::Engine { option, since, have }),
+        None => Ok(()),
+    }
+}
+
+fn bind_options(wanted: &MountSpec) -> MountBindOptions {
+    let set = |on: bool| on.then_some(true);
+    MountBindOptions {
+        propagation: propagation(wanted.bind.propagation()),
+        non_recursive: set(wanted.bind.non_recursive),
+        create_mountpoint: set(wanted.bind.create_mountpoint),
+        read_only_non_recursive: set(wanted.bind.read_only_non_recursive),
+        read_only_force_recursive: set(wanted.bind.read_only_force_recursive),
+    }
+}
+
+fn propagation(asked: Propagation) -> Option<MountBindOptionsPropagationEnum> {
+    use MountBindOptionsPropagationEnum as P;
+    match asked {
+        Propagation::Default => None,
+        Propagation::Private => Some(P::PRIVATE),
+        Propagation::Rprivate => Some(P::RPRIVATE),
+        Propagation::Shared => Some(P::SHARED),
+        Propagation::Rshared => Some(P::RSHARED),
+        Propagation::Slave => Some(P::SLAVE),
+        Propagation::Rslave => Some(P::RSLAVE),
+    }
+}
+
+fn volume_options(wanted: &MountSpec) -> MountVolumeOptions {
+    let map = |map: &BTreeMap<String, String>| Some(map.clone().into_iter().collect());
+    let VolumeOptions { driver, .. } = &wanted.volume;
+    MountVolumeOptions {
+        no_copy: Some(wanted.volume.no_copy),
+        labels: map(&wanted.volume.labels),
+        driver_config: (!is_empty(driver)).then(|| MountVolumeOptionsDriverConfig {
+            name: Some(driver.name.clone()).filter(|name| !name.is_empty()),
+            options: map(&driver.options),
+        }),
+        subpath: Some(wanted.volume.subpath.clone()).filter(|path| !path.is_empty()),
+    }
+}

@@ -1,0 +1,328 @@
+//! Tests that a task becomes the same container as in Swarm.
+
+use std::collections::BTreeMap;
+
+use skep_model::{
+    Annotations, AppArmor, DnsConfig, Driver, Mount as MountSpec, MountKind, PortConfig, Privileges,
+    ResourceRequirements, Seccomp, TaskSpec, TmpfsOption, TmpfsOptions,
+};
+use skep_orchestrator::sockets::{self, Sockets};
+
+use super::*;
+
+fn task() -> TaskItem {
+    let container = ContainerSpec {
+        image: "shop/web:1".into(),
+        command: vec!["/bin/serve".into()],
+        env: vec!["ME={{.Service.Name}}.{{.Task.Slot}}".into()],
+        hostname: "{{.Node.Hostname}}-{{.Task.Slot}}".into(),
+        labels: BTreeMap::from([
+            ("a".to_string(), "b".to_string()),
+            (label::TASK_ID.to_string(), "forged".to_string()),
+        ]),
+        hosts: vec!["10.0.0.1 db database".into()],
+        mounts: vec![MountSpec {
+            kind: MountKind::Bind as i32,
+            source: "/var/run/docker.sock".into(),
+            target: "/var/run/docker.sock".into(),
+            ..MountSpec::default()
+        }],
+        ..ContainerSpec::default()
+    };
+    TaskItem {
+        id: "t1".into(),
+        service_id: "s1".into(),
+        slot: 2,
+        node_hostname: "n1".into(),
+        service: Annotations {
+            name: "web".into(),
+            ..Annotations::default()
+        }
+        .into(),
+        spec: TaskSpec {
+            container,
+            ..TaskSpec::default()
+        }
+        .into(),
+        ..TaskItem::default()
+    }
+}
+
+fn context() -> NodeContext {
+    let on = |network: &str, address: &str| NetworkAttachment {
+        network_id: network.into(),
+        addresses: vec![address.parse().unwrap()],
+        aliases: vec!["shop".into()],
+    };
+    NodeContext {
+        node_id: "node1".into(),
+        sockets: Sockets {
+            skep: "/run/skep/docker.sock".into(),
+            engine: "/var/run/docker.sock".into(),
+        },
+        etc_files: vec![(
+            "/var/lib/skep/tasks/t1/resolv.conf".into(),
+            "/etc/resolv.conf".into(),
+        )],
+        networks: vec![
+            ("engine-a".into(), Some(on("a", "10.0.1.3/24"))),
+            ("engine-b".into(), Some(on("b", "10.0.2.3/24"))),
+        ],
+        ..NodeContext::default()
+    }
+}
+
+#[test]
+fn names_labels_and_templates_are_swarm_s() {
+    let made = creation(&task(), &context()).unwrap();
+    assert_eq!(made.name, "web.2.t1");
+    let labels = made.body.labels.unwrap();
+    assert_eq!(labels["a"], "b");
+    assert_eq!(labels[label::TASK], "");
+    assert_eq!(labels[label::TASK_ID], "t1");
+    assert_eq!(labels[label::TASK_NAME], "web.2.t1");
+    assert_eq!(labels[label::NODE_ID], "node1");
+    assert_eq!(labels[label::SERVICE_ID], "s1");
+    assert_eq!(labels[label::SERVICE_NAME], "web");
+    assert_eq!(made.body.env.unwrap(), ["ME=web.2"]);
+    assert_eq!(made.body.hostname.as_deref(), Some("n1-2"));
+    let host = made.body.host_config.unwrap();
+    assert_eq!(host.extra_hosts.unwrap(), ["db:10.0.0.1", "database:10.0.0.1"]);
+}
+
+#[test]
+fn the_first_network_is_in_the_create_and_the_others_follow() {
+    let made = creation(&task(), &context()).unwrap();
+    assert_eq!(
+        made.body.host_config.unwrap().network_mode.as_deref(),
+        Some("engine-a")
+    );
+    let endpoints = made.body.networking_config.unwrap().endpoints_config.unwrap();
+    let address = |e: &EndpointSettings| e.ipam_config.clone().unwrap().ipv4_address.unwrap();
+    assert_eq!(endpoints.len(), 1);
+    assert_eq!(address(&endpoints["engine-a"]), "10.0.1.3");
+    assert_eq!(
+        endpoints["engine-a"].aliases, None,
+        "the Engine must not answer service names"
+    );
+    let (network, request) = &made.connect[0];
+    assert_eq!(network, "engine-b");
+    assert_eq!(address(request.endpoint_config.as_ref().unwrap()), "10.0.2.3");
+}
+
+#[test]
+fn the_docker_socket_becomes_ours_unless_the_task_wants_the_engine_s() {
+    let source = |task: &TaskItem| {
+        let mounts = creation(task, &context())
+            .unwrap()
+            .body
+            .host_config
+            .unwrap()
+            .mounts
+            .unwrap();
+        mounts[0].source.clone().unwrap()
+    };
+    let mut task = task();
+    assert_eq!(source(&task), "/run/skep/docker.sock");
+    task.spec
+        .container
+        .labels
+        .insert(sockets::LABEL.into(), "engine".into());
+    assert_eq!(source(&task), "/var/run/docker.sock");
+}
+
+#[test]
+fn resolv_conf_is_mounted_unless_the_task_brings_its_own() {
+    let targets = |task: &TaskItem| -> Vec<String> {
+        let mounts = creation(task, &context())
+            .unwrap()
+            .body
+            .host_config
+            .unwrap()
+            .mounts
+            .unwrap();
+        mounts.into_iter().filter_map(|m| m.source).collect()
+    };
+    let mut task = task();
+    assert!(targets(&task).contains(&"/var/lib/skep/tasks/t1/resolv.conf".to_string()));
+    task.spec.container.mounts[0].target = "/etc/resolv.conf".into();
+    assert_eq!(targets(&task).len(), 1);
+}
+
+#[test]
+fn secrets_are_read_only_files() {
+    let mut context = context();
+    context.etc_files.clear();
+    context.files = vec![("/run/skep/tasks/t1/0".into(), "/run/secrets/key".into())];
+    let made = creation(&task(), &context).unwrap();
+    let mounts = made.body.host_config.unwrap().mounts.unwrap();
+    let file = mounts.last().unwrap();
+    assert_eq!(file.source.as_deref(), Some("/run/skep/tasks/t1/0"));
+    assert_eq!(file.target.as_deref(), Some("/run/secrets/key"));
+    assert_eq!(file.read_only, Some(true));
+}
+
+#[test]
+fn options_reach_the_engine() {
+    let mut task = task();
+    let container = &mut task.spec.container;
+    container.oom_score_adj = 100;
+    container.dns = Some(DnsConfig {
+        nameservers: vec!["9.9.9.9".into()],
+        ..DnsConfig::default()
+    });
+    container.privileges = Some(Privileges {
+        seccomp: Some(Seccomp {
+            mode: SeccompMode::Custom as i32,
+            profile: "{}".into(),
+        }),
+        app_armor: Some(AppArmor {
+            mode: AppArmorMode::Disabled as i32,
+        }),
+        no_new_privileges: true,
+        ..Privileges::default()
+    });
+    let mut resources = ResourceRequirements {
+        swap: Some(5),
+        memory_swappiness: Some(10),
+        ..ResourceRequirements::default()
+    };
+    resources.limits.get_or_insert_default().memory = 7;
+    task.spec.resources = Some(resources);
+    task.default_log_driver = Some(Driver {
+        name: "json-file".into(),
+        ..Driver::default()
+    });
+    let host = |task: &TaskItem| creation(task, &context()).unwrap().body.host_config.unwrap();
+    let made = host(&task);
+    assert_eq!(made.oom_score_adj, Some(100));
+    assert_eq!(made.dns.unwrap(), ["9.9.9.9"], "for the Engine's resolver to ask");
+    assert_eq!((made.memory_swap, made.memory_swappiness), (Some(12), Some(10)));
+    assert_eq!(
+        made.security_opt.unwrap(),
+        ["seccomp={}", "apparmor=unconfined", "no-new-privileges=true"]
+    );
+    assert_eq!(made.log_config.unwrap().typ.as_deref(), Some("json-file"));
+    task.spec.log_driver = Some(Driver {
+        name: "none".into(),
+        ..Driver::default()
+    });
+    assert_eq!(host(&task).log_config.unwrap().typ.as_deref(), Some("none"));
+}
+
+#[test]
+fn reservations_are_the_schedulers_alone() {
+    let mut task = task();
+    let resources = task.spec.resources.get_or_insert_default();
+    resources.limits.get_or_insert_default().memory = 10 << 20;
+    let reserved = resources.reservations.get_or_insert_default();
+    (reserved.memory, reserved.nano_cpus) = (5 << 20, 1);
+    let made = creation(&task, &context()).unwrap().body.host_config.unwrap();
+    assert_eq!(
+        (made.memory, made.memory_reservation, made.nano_cpus),
+        (Some(10 << 20), None, None)
+    );
+}
+
+#[test]
+fn mounts_that_no_node_can_make_are_told_at_once() {
+    type Change = fn(&mut MountSpec);
+    let told = |change: Change| {
+        let mut task = task();
+        let mount = &mut task.spec.container.mounts[0];
+        (mount.kind, mount.source) = (MountKind::Volume as i32, "data".into());
+        change(mount);
+        check(&task, &context()).map_err(|error| error.to_string())
+    };
+    assert_eq!(told(|_| {}), Ok(()));
+    let wrong: [(Change, &str); 5] = [
+        (
+            |m| m.target = "data".into(),
+            "invalid mount target, must be an absolute path: data",
+        ),
+        (
+            |m| m.source = "/data".into(),
+            "invalid volume mount source, must not be an absolute path: /data",
+        ),
+        (
+            |m| m.kind = MountKind::Bind as i32,
+            "invalid bind mount source, must be an absolute path: data",
+        ),
+        (
+            |m| m.kind = MountKind::Tmpfs as i32,
+            "invalid tmpfs source, source must be empty",
+        ),
+        (
+            |m| m.tmpfs.size = 1,
+            "invalid mount config for type \"volume\": field TmpfsOptions must not be specified",
+        ),
+    ];
+    for (change, text) in wrong {
+        assert_eq!(told(change), Err(text.to_string()));
+    }
+}
+
+#[test]
+fn what_the_engine_would_leave_out_is_refused() {
+    let mut task = task();
+    task.spec.container.mounts = vec![MountSpec {
+        kind: MountKind::Tmpfs as i32,
+        target: "/tmp".into(),
+        tmpfs: TmpfsOptions {
+            options: vec![TmpfsOption {
+                words: vec!["noexec".into()],
+            }],
+            ..TmpfsOptions::default()
+        },
+        ..MountSpec::default()
+    }];
+    let at = |api_minor: usize| {
+        creation(
+            &task,
+            &NodeContext {
+                api_minor,
+                ..context()
+            },
+        )
+    };
+    let error = at(41).unwrap_err().to_string();
+    assert_eq!(
+        error,
+        "an option of a tmpfs mount needs version 1.46 of the Docker Engine's API, this node has 1.41"
+    );
+    let mounts = at(46).unwrap().body.host_config.unwrap().mounts.unwrap();
+    let options = mounts[0].tmpfs_options.clone().unwrap().options;
+    assert_eq!(options, Some(vec![vec!["noexec".to_string()]]));
+}
+
+#[test]
+fn what_cannot_be_made_is_refused_by_name() {
+    let mut host_port = task();
+    host_port.ports = vec![PortConfig {
+        publish_mode: PublishMode::Host as i32,
+        target_port: 80,
+        ..PortConfig::default()
+    }];
+    host_port.ports[0].published_port = 8081;
+    let body = creation(&host_port, &context()).unwrap().body;
+    let bound = body.host_config.unwrap().port_bindings.unwrap();
+    let binding = bound["80/tcp"].as_ref().unwrap();
+    assert_eq!(binding[0].host_port.as_deref(), Some("8081"));
+    assert_eq!(body.exposed_ports, Some(vec!["80/tcp".to_string()]));
+    let mut template = task();
+    template.spec.container.env = vec!["A={{.Nothing}}".into()];
+    assert!(
+        creation(&template, &context())
+            .unwrap_err()
+            .to_string()
+            .contains(".Nothing")
+    );
+}
+
+#[test]
+fn the_grace_period_is_the_containers_stop_timeout() {
+    let mut task = task();
+    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, None);
+    task.spec.container.stop_grace_period = Some(45 * SECOND);
+    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, Some(45));
+}

@@ -1,0 +1,447 @@
+//! Creates and removes the local Docker networks that represent the swarm's networks on this node. Fails if a subnet overlaps or a
+//! name is already taken. `network/twins.rs` decides when to create and remove them.
+
+use std::collections::HashMap;
+
+use bollard::models::{
+    ConfigReference, Ipam, IpamConfig, Network, NetworkCreateRequest, NetworkDisconnectRequest,
+};
+use bollard::query_parameters::ListNetworksOptionsBuilder;
+use ipnet::IpNet;
+use serde_json::json;
+use skep_model::{GWBRIDGE, MTU_OPTION, NetworkItem};
+
+use super::{CHANGE, DRIVER, Engine, EngineError, READ, gone_is_fine, within};
+use crate::core::driver_protocol::{self, TWIN_NETWORK, TWIN_VNI};
+
+/// Label of a twin: its overlay's id. The API hides networks that bear it.
+pub const TWIN_LABEL: &str = "com.docker.skep.network";
+/// Label of a network that another driver has made for the swarm: its id there. One with a configuration network can have no
+/// labels.
+const LOCAL_LABEL: &str = "com.docker.skep.part";
+/// Marks a `docker_gwbridge` that Skep created.
+const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
+const BRIDGE_DRIVER: &str = "bridge";
+const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
+
+#[derive(Debug, thiserror::Error)]
+pub enum TwinError {
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("network {network} has no subnet yet")]
+    NoSubnet { network: String },
+    #[error(
+        "subnet {subnet} of network {network} overlaps {other_subnet} of this node's network {other} (driver {driver})"
+    )]
+    Overlap {
+        network: String,
+        subnet: IpNet,
+        other: String,
+        other_subnet: IpNet,
+        driver: String,
+    },
+    #[error("this node has a network of its own named {network} already (driver {driver})")]
+    Name { network: String, driver: String },
+    /// Passes when the last container of the removed network has gone.
+    #[error("a removed network in the way of {network} still has containers on this node")]
+    Leaving { network: String },
+    #[error("containers of this node got onto network {network} while it was removed")]
+    Used { network: String },
+}
+
+/// A twin as the Engine has it.
+#[derive(Debug)]
+pub struct Twin {
+    pub engine_id: String,
+    pub network_id: String,
+    pub name: String,
+    /// What the Engine told the driver when it made the network.
+    pub made_of: driver_protocol::CreateNetwork,
+}
+
+impl Engine {
+    async fn networks(&self, label: Option<&str>) -> Result<Vec<Network>, EngineError> {
+        let docker = self.client("list", "networks")?;
+        let options = label.map(|label| {
+            let filters = HashMap::from([("label", vec![label])]);
+            ListNetworksOptionsBuilder::new().filters(&filters).build()
+        });
+        within("list", "networks", READ, docker.list_networks(options)).await
+    }
+
+    /// The node's IPv4 address on Docker's default bridge; `None` if there is no such bridge.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn bridge_gateway(&self) -> Result<Option<String>, EngineError> {
+        let mut networks = self.networks(None).await?.into_iter();
+        let bridge = networks.find(|network| network.name.as_deref() == Some("bridge"));
+        let subnets = bridge.and_then(|bridge| bridge.ipam?.config).unwrap_or_default();
+        Ok(subnets.into_iter().find_map(|config| {
+            let subnet: ipnet::Ipv4Net = config.subnet?.parse().ok()?;
+            // After its first start, the Engine shows no gateway. The bridge then has the first address.
+            let gateway = config.gateway.filter(|gateway| !gateway.is_empty());
+            gateway.or_else(|| Some(subnet.hosts().next()?.to_string()))
+        }))
+    }
+
+    async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
+        let name = request.name.clone();
+        let docker = self.client("make network", &name)?;
+        let created = within("make network", &name, CHANGE, docker.create_network(request));
+        Ok(created.await?.id)
+    }
+
+    /// Maps the interface of each bridge network to the network's name.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn bridge_networks(&self) -> Result<HashMap<String, String>, EngineError> {
+        let networks = self.networks(None).await?.into_iter();
+        let bridges = networks.filter(|network| network.driver.as_deref() == Some(BRIDGE_DRIVER));
+        let entry = |network: Network| {
+            let default = format!("br-{}", network.id?.get(..12)?);
+            let named = network.options.unwrap_or_default().remove(BRIDGE_NAME_OPTION);
+            Some((
+                named.filter(|name| !name.is_empty()).unwrap_or(default),
+                network.name?,
+            ))
+        };
+        Ok(bridges.filter_map(entry).collect())
+    }
+
+    /// Creates the network `docker_gwbridge` with Swarm's options, unless it exists.
+    ///
+    /// # Errors
+    /// When the Engine refuses.
+    pub async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        let networks = self.networks(None).await?;
+        if networks
+            .iter()
+            .any(|network| network.name.as_deref() == Some(GWBRIDGE))
+        {
+            return Ok(());
+        }
+        let options = [
+            (BRIDGE_NAME_OPTION, GWBRIDGE),
+            ("com.docker.network.bridge.enable_icc", "false"),
+            ("com.docker.network.bridge.enable_ip_masquerade", "true"),
+        ];
+        let request = NetworkCreateRequest {
+            name: GWBRIDGE.to_string(),
+            driver: Some(BRIDGE_DRIVER.to_string()),
+            options: Some(
+                options
+                    .map(|(key, value)| (key.to_string(), value.to_string()))
+                    .into(),
+            ),
+            labels: Some([(GWBRIDGE_LABEL.to_string(), String::new())].into()),
+            ..Default::default()
+        };
+        self.create_network(request).await.map(drop)
+    }
+
+    /// Removes `docker_gwbridge` if Skep created it and no container uses it.
+    ///
+    /// # Errors
+    /// When the Engine refuses.
+    pub async fn remove_own_gwbridge(&self) -> Result<(), EngineError> {
+        let networks = self.networks(Some(GWBRIDGE_LABEL)).await?;
+        for id in networks.into_iter().filter_map(|network| network.id) {
+            self.remove_network(&id, GWBRIDGE).await?;
+        }
+        Ok(())
+    }
+
+    /// All twins.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn twins(&self) -> Result<Vec<Twin>, EngineError> {
+        let networks = self.networks(Some(TWIN_LABEL)).await?;
+        Ok(networks.into_iter().filter_map(twin).collect())
+    }
+
+    /// Makes the twin of an overlay; answers its Engine id.
+    ///
+    /// # Errors
+    /// A clash of subnet or name with another network of the node, or what the Engine refuses.
+    pub async fn create_twin(&self, network: &NetworkItem) -> Result<String, TwinError> {
+        refuse_clash(network, &self.networks(None).await?)?;
+        Ok(self.create_network(twin_request(network)).await?)
+    }
+
+    /// Makes this node's part of a network that another driver has, or finds it; answers its Engine id.
+    ///
+    /// # Errors
+    /// The node has another network of that name, or the Engine refuses.
+    pub async fn ensure_node_local(&self, network: &NetworkItem) -> Result<String, TwinError> {
+        let mut all = self.networks(None).await?.into_iter();
+        match all.find(|other| other.name.as_ref() == Some(&network.name)) {
+            Some(known) if is_part(&known, network) => Ok(known.id.unwrap_or_default()),
+            Some(other) => Err(TwinError::Name {
+                network: network.name.clone(),
+                driver: other.driver.unwrap_or_default(),
+            }),
+            None => Ok(self.create_network(node_local_request(network)).await?),
+        }
+    }
+
+    /// Removes a network that its containers still use: they go on without it, as in Swarm when its node leaves (moby
+    /// daemon/network.go, clearAttachableNetworks).
+    ///
+    /// # Errors
+    /// When the Engine refuses.
+    pub async fn force_remove_network(&self, engine_id: &str, name: &str) -> Result<(), TwinError> {
+        let docker = self.client("disconnect containers from", name)?;
+        for container in self.users_of(engine_id).await? {
+            let request = NetworkDisconnectRequest {
+                container,
+                force: Some(true),
+            };
+            let call = docker.disconnect_network(engine_id, request);
+            // The container may have ended meanwhile.
+            gone_is_fine(within("disconnect a container from", name, CHANGE, call).await)?;
+        }
+        if self.remove_network(engine_id, name).await? {
+            return Ok(());
+        }
+        let network = name.to_string();
+        Err(TwinError::Used { network })
+    }
+
+    /// Removes a network; answers `false` if containers still use it.
+    ///
+    /// # Errors
+    /// When the Engine refuses for another reason.
+    pub async fn remove_network(&self, engine_id: &str, name: &str) -> Result<bool, EngineError> {
+        let docker = self.client("remove network", name)?;
+        let call = docker.remove_network(engine_id);
+        match within("remove network", name, CHANGE, call).await {
+            // "has active endpoints" (moby daemon/network.go, errdefs Forbidden).
+            Err(error) if matches!(error.status(), Some(403 | 409)) => Ok(false),
+            other => gone_is_fine(other).map(|()| true),
+        }
+    }
+}
+
+pub fn twin(mut network: Network) -> Option<Twin> {
+    let network_id = network.labels.take()?.remove(TWIN_LABEL)?;
+    let engine_id = network.id.take()?;
+    let configs = network.ipam.take().and_then(|ipam| ipam.config);
+    let data = configs
+        .into_iter()
+        .flatten()
+        .map(|config| driver_protocol::IpamData {
+            pool: config.subnet.unwrap_or_default(),
+            gateway: config.gateway.unwrap_or_default(),
+        });
+    let (ipv6_data, ipv4_data) = data.partition(|data| data.pool.contains(':'));
+    let options = [
+        (driver_protocol::GENERIC_OPTIONS, json!(network.options)),
+        (driver_protocol::INTERNAL_OPTION, json!(network.internal)),
+    ];
+    Some(Twin {
+        network_id,
+        name: network.name.unwrap_or_default(),
+        made_of: driver_protocol::CreateNetwork {
+            network_id: engine_id.clone(),
+            options: Some(
+                options
+                    .map(|(key, value)| (key.to_string(), value))
+                    .into_iter()
+                    .collect(),
+            ),
+            ipv4_data: Some(ipv4_data),
+            ipv6_data: Some(ipv6_data),
+        },
+        engine_id,
+    })
+}
+
+/// Whether a network of this node is its part of the swarm's.
+fn is_part(known: &Network, network: &NetworkItem) -> bool {
+    let configuration = known
+        .config_from
+        .as_ref()
+        .and_then(|from| from.network.as_deref());
+    let label = known.labels.as_ref().and_then(|labels| labels.get(LOCAL_LABEL));
+    known.driver.as_ref() == Some(&network.driver)
+        && configuration.unwrap_or_default() == network.config_from
+        && (!network.config_from.is_empty() || label == Some(&network.network_id))
+}
+
+/// With a configuration network, nothing else can be said (moby daemon/libnetwork/network.go, validateConfiguration).
+fn node_local_request(network: &NetworkItem) -> NetworkCreateRequest {
+    let request = NetworkCreateRequest {
+        name: network.name.clone(),
+        driver: Some(network.driver.clone()),
+        internal: Some(network.internal),
+        ..Default::default()
+    };
+    if !network.config_from.is_empty() {
+        let from = Some(network.config_from.clone());
+        return NetworkCreateRequest {
+            config_from: Some(ConfigReference { network: from }),
+            ..request
+        };
+    }
+    let mut labels: HashMap<_, _> = network.labels.clone().into_iter().collect();
+    labels.insert(LOCAL_LABEL.to_string(), network.network_id.clone());
+    let config: Vec<IpamConfig> = network.ipam.iter().map(ipam_config).collect();
+    NetworkCreateRequest {
+        enable_ipv6: Some(network.ipam.iter().any(|ipam| ipam.subnet.contains(':'))),
+        ipam: Some(Ipam {
+            config: Some(config).filter(|config| !config.is_empty()),
+            ..Default::default()
+        }),
+        options: Some(network.options.clone().into_iter().collect()),
+        labels: Some(labels),
+        ..request
+    }
+}
+
+fn ipam_config(ipam: &skep_model::IpamConfig) -> IpamConfig {
+    let given = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
+    IpamConfig {
+        subnet: given(&ipam.subnet),
+        ip_range: given(&ipam.range),
+        gateway: given(&ipam.gateway),
+        auxiliary_addresses: Some(ipam.reserved.clone().into_iter().collect()),
+    }
+}
+
+pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
+    let config = network.ipam.iter().map(|ipam| IpamConfig {
+        subnet: Some(ipam.subnet.clone()),
+        gateway: ipam
+            .gateway
+            .split('/')
+            .next()
+            .map(ToString::to_string)
+            .filter(|gateway| !gateway.is_empty()),
+        ..Default::default()
+    });
+    let mut options = HashMap::from([
+        (TWIN_NETWORK.to_string(), network.network_id.clone()),
+        (TWIN_VNI.to_string(), network.vni.to_string()),
+    ]);
+    let mtu = network.options.get(MTU_OPTION);
+    options.extend(mtu.map(|mtu| (MTU_OPTION.to_string(), mtu.clone())));
+    NetworkCreateRequest {
+        name: network.name.clone(),
+        driver: Some(DRIVER.to_string()),
+        internal: Some(network.internal),
+        enable_ipv6: Some(network.ipam.iter().any(|ipam| ipam.subnet.contains(':'))),
+        ipam: Some(Ipam {
+            driver: Some("default".to_string()),
+            config: Some(config.collect()),
+            ..Default::default()
+        }),
+        options: Some(options),
+        labels: Some(HashMap::from([(
+            TWIN_LABEL.to_string(),
+            network.network_id.clone(),
+        )])),
+        ..Default::default()
+    }
+}
+
+/// Docker would refuse an overlap without saying with what, and take a name twice.
+fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinError> {
+    let no_subnet = || TwinError::NoSubnet {
+        network: network.name.clone(),
+    };
+    let own = network.ipam.iter().map(|ipam| ipam.subnet.parse());
+    let own: Vec<IpNet> = own.collect::<Result<_, _>>().map_err(|_| no_subnet())?;
+    if own.is_empty() {
+        return Err(no_subnet());
+    }
+    for other in others {
+        let name = other.name.clone().unwrap_or_default();
+        let driver = other.driver.clone().unwrap_or_default();
+        let configs = other
+            .ipam
+            .iter()
+            .filter_map(|ipam| ipam.config.as_ref())
+            .flatten();
+        let subnets = configs.filter_map(|config| config.subnet.as_ref()?.parse::<IpNet>().ok());
+        for other_subnet in subnets {
+            let overlaps = |subnet: &&IpNet| {
+                subnet.contains(&other_subnet.addr()) || other_subnet.contains(&subnet.addr())
+            };
+            if let Some(&subnet) = own.iter().find(overlaps) {
+                let network = network.name.clone();
+                return Err(TwinError::Overlap {
+                    network,
+                    subnet,
+                    other: name,
+                    other_subnet,
+                    driver,
+                });
+            }
+        }
+        if name == network.name {
+            return Err(TwinError::Name {
+                network: name,
+                driver,
+            });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::IpamConfig as ModelIpam;
+
+    use super::*;
+
+    fn overlay(subnet: &str) -> NetworkItem {
+        NetworkItem {
+            name: "app".to_string(),
+            ipam: vec![ModelIpam {
+                subnet: subnet.to_string(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    fn bridge(name: &str, subnet: &str) -> Network {
+        let config = IpamConfig {
+            subnet: Some(subnet.to_string()),
+            ..Default::default()
+        };
+        Network {
+            name: Some(name.to_string()),
+            driver: Some("bridge".to_string()),
+            ipam: Some(Ipam {
+                config: Some(vec![config]),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn every_subnet_may_clash() {
+        let mut several = overlay("10.0.1.0/24");
+        several.ipam.extend(overlay("10.0.2.0/24").ipam);
+        let clashes = |subnet| refuse_clash(&several, &[bridge("lan", subnet)]).is_err();
+        assert!(clashes("10.0.1.0/25") && clashes("10.0.2.128/25") && !clashes("10.0.3.0/24"));
+    }
+
+    #[test]
+    fn a_clash_names_the_other_network() {
+        let error = refuse_clash(&overlay("10.0.1.0/24"), &[bridge("lan", "10.0.0.0/16")]).unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("10.0.0.0/16 of this node's network lan (driver bridge)")
+        );
+        let error = refuse_clash(&overlay("10.0.1.0/24"), &[bridge("app", "10.9.0.0/16")]).unwrap_err();
+        assert!(matches!(error, TwinError::Name { .. }));
+        assert!(refuse_clash(&overlay("10.0.1.0/24"), &[bridge("lan", "10.9.0.0/16")]).is_ok());
+    }
+}

@@ -1,0 +1,166 @@
+//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, and how long that registry is
+//! then skipped. The timeout is shorter if the node already has the image.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
+use skep_host::causes::chain;
+use tokio::time::Instant;
+
+use super::{Engine, EngineError};
+
+/// Longest silence of a pull without which the task cannot run,
+const SILENCE: Duration = Duration::from_secs(60);
+/// and of one that only looks for something newer: a registry that is away must not hold up a restart.
+const SHORT_SILENCE: Duration = Duration::from_secs(5);
+/// So long nothing newer is looked for where the last look met silence: each replica of an update would wait for it.
+const REST: Duration = Duration::from_secs(30);
+
+type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
+
+/// Image, credentials, and whether the node has one of that name.
+type Key = (String, Option<String>, bool);
+
+pub struct Pulls {
+    /// See [`SHORT_SILENCE`] and [`REST`].
+    short_silence: Duration,
+    rest: Duration,
+    under_way: Mutex<HashMap<Key, WeakShared<Pull>>>,
+    silent: Arc<Mutex<HashMap<String, Instant>>>,
+}
+
+impl Default for Pulls {
+    fn default() -> Self {
+        Self {
+            short_silence: SHORT_SILENCE,
+            rest: REST,
+            under_way: Mutex::default(),
+            silent: Arc::default(),
+        }
+    }
+}
+
+impl Pulls {
+    /// Joins the pull of this image that is under way, or begins one. It is given up with the last that waits for it.
+    /// `present`: the node has an image of that name, only a newer one is looked for.
+    ///
+    /// # Errors
+    /// [`EngineError`] of the pull; what was pulled so far stays.
+    pub async fn pull(
+        &self,
+        engine: &Engine,
+        image: &str,
+        auth: Option<&str>,
+        present: bool,
+    ) -> Result<(), Arc<EngineError>> {
+        if present && self.rests(image) {
+            tracing::debug!(image, "the registry was silent a moment ago");
+            return Ok(());
+        }
+        let key = (image.to_string(), auth.map(str::to_string), present);
+        let pull = {
+            let mut under_way = self.under_way.lock();
+            under_way.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
+            let joined = under_way.get(&key).and_then(WeakShared::upgrade);
+            joined.unwrap_or_else(|| {
+                let pull = self.begin(engine.clone(), key.clone()).shared();
+                under_way.extend(pull.downgrade().map(|weak| (key, weak)));
+                pull
+            })
+        };
+        pull.await
+    }
+
+    fn rests(&self, image: &str) -> bool {
+        let mut silent = self.silent.lock();
+        silent.retain(|_, since| since.elapsed() < self.rest);
+        silent.contains_key(image)
+    }
+
+    fn begin(&self, engine: Engine, (image, auth, present): Key) -> Pull {
+        let silent = self.silent.clone();
+        let patience = if present { self.short_silence } else { SILENCE };
+        async move {
+            tracing::info!(%image, present, "pull");
+            let pulled = engine.pull(&image, auth.as_deref(), patience).await;
+            if let Err(error) = &pulled {
+                tracing::warn!(%image, present, error = %chain(error), "pull");
+            }
+            if let Err(EngineError::Deadline { .. }) = pulled {
+                silent.lock().insert(image, Instant::now());
+            }
+            pulled.map_err(Arc::new)
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::future::join_all;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+
+    /// A socket that counts who asks, and answers after `delay`.
+    fn engine(directory: &std::path::Path, delay: Duration) -> (Engine, Arc<AtomicUsize>) {
+        let path = directory.join("engine.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        let count = Arc::new(AtomicUsize::new(0));
+        let asked = count.clone();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                asked.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(async move {
+                    let mut request = [0; 4096];
+                    assert!(stream.read(&mut request).await.unwrap() > 0);
+                    tokio::time::sleep(delay).await;
+                    // Who asked may have lost its patience.
+                    stream.write_all(ANSWER).await.ok();
+                });
+            }
+        });
+        (Engine::new(path), count)
+    }
+
+    #[skep_sim_kernel::test]
+    async fn tasks_of_one_image_share_a_pull() {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, asked) = engine(directory.path(), Duration::from_millis(100));
+        let pulls = Pulls::default();
+        let pull = |image| pulls.pull(&engine, image, None, true);
+        let all = join_all(["web", "web", "db", "web", "db"].map(pull)).await;
+        assert!(all.iter().all(Result::is_ok), "{all:?}");
+        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        pull("web").await.unwrap();
+        assert_eq!(asked.load(Ordering::Relaxed), 3, "the tag may have moved since");
+    }
+
+    #[skep_sim_kernel::test]
+    async fn a_silent_registry_is_left_alone_for_a_while() {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, asked) = engine(directory.path(), SILENCE);
+        for (rest, in_all) in [(Duration::MAX, 1), (Duration::ZERO, 3)] {
+            let pulls = Pulls {
+                short_silence: Duration::from_millis(20),
+                rest,
+                ..Pulls::default()
+            };
+            assert!(pulls.pull(&engine, "web", None, true).await.is_err());
+            assert_eq!(
+                pulls.pull(&engine, "web", None, true).await.is_ok(),
+                rest > Duration::ZERO
+            );
+            assert_eq!(asked.load(Ordering::Relaxed), in_all);
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Reads the state of a task's container from a Docker inspect response, or from an entry of Docker's container list.
+
+use bollard::models::{
+    ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
+    HealthStatusEnum,
+};
+
+use super::create::label;
+use crate::core::container::{Container, Health, Phase};
+
+/// `None` for a container that belongs to no task.
+pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
+    let config = answer.config?;
+    let test = config
+        .healthcheck
+        .and_then(|check| check.test)
+        .unwrap_or_default();
+    let has_check = test.first().is_some_and(|kind| kind != "NONE");
+    let mut labels = config.labels?;
+    let task_id = labels.remove(label::TASK_ID)?;
+    let state = answer.state.unwrap_or_default();
+    use ContainerStateStatusEnum as Status;
+    let phase = match state.status {
+        Some(Status::CREATED) => Phase::Created,
+        Some(Status::RUNNING | Status::PAUSED | Status::RESTARTING | Status::STOPPING) => Phase::Running {
+            pid: state.pid.unwrap_or(0),
+        },
+        _ => Phase::Exited {
+            code: state.exit_code.unwrap_or(0),
+        },
+    };
+    let checks = state.health.unwrap_or_default();
+    let last_output = checks
+        .log
+        .iter()
+        .flatten()
+        .last()
+        .and_then(|check| check.output.as_deref());
+    let health = match checks.status {
+        // The Engine reports no health before the container's start.
+        None if has_check && phase == Phase::Created => Health::Starting,
+        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
+        Some(HealthStatusEnum::STARTING) => Health::Starting,
+        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
+        Some(HealthStatusEnum::UNHEALTHY) if last_output.is_some_and(met_a_freeze) => Health::Starting,
+        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
+    };
+    Some(Container {
+        id: answer.id?,
+        task_id,
+        phase,
+        health,
+        is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
+        dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
+    })
+}
+
+fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
+    let numbers = label.into_iter().flat_map(|text| text.split(','));
+    numbers.filter_map(|number| number.parse().ok()).collect()
+}
+
+/// Whether a health check could not begin, because the container was frozen for a copy, a backup or a lease. Such a check says nothing
+/// about the task. runc says "cannot exec in a paused container", and crun "is paused".
+fn met_a_freeze(output: &str) -> bool {
+    output.starts_with("OCI runtime exec failed") && output.contains("paused")
+}
+
+/// `None` for a container that belongs to no task. A row has no process id (0 stands for it). Health and exit code are in the
+/// row's text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
+pub fn listed(row: ContainerSummary) -> Option<Container> {
+    let mut labels = row.labels?;
+    let task_id = labels.remove(label::TASK_ID)?;
+    let text = row.status.unwrap_or_default();
+    let remark = text.split(['(', ')']).nth(1).unwrap_or_default();
+    use ContainerSummaryStateEnum as State;
+    let phase = match row.state {
+        Some(State::CREATED) => Phase::Created,
+        Some(State::EXITED | State::DEAD | State::REMOVING) => Phase::Exited {
+            code: remark.parse().unwrap_or(UNKNOWN_EXIT),
+        },
+        _ => Phase::Running { pid: 0 },
+    };
+    let health = match remark {
+        "health: starting" => Health::Starting,
+        "healthy" => Health::Healthy,
+        "unhealthy" => Health::Unhealthy,
+        _ => Health::Unchecked,
+    };
+    Some(Container {
+        id: row.id?,
+        task_id,
+        phase,
+        health,
+        is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
+        dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
+    })
+}
+
+/// Docker's exit code for a container whose real exit code is lost (moby daemon/daemon.go `restore`).
+const UNKNOWN_EXIT: i64 = 255;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_health_check_that_met_a_freeze_does_not_count() {
+        let health = |output: &str| {
+            let checks = json!({"Status": "unhealthy", "Log": [{"Output": "failed"}, {"Output": output}]});
+            let answer = json!({"Id": "c1", "Config": {"Labels": {label::TASK_ID: "t1"}}, "State": {"Health": checks}});
+            inspected(serde_json::from_value(answer).unwrap()).unwrap().health
+        };
+        let frozen = "OCI runtime exec failed: exec failed: cannot exec in a paused container (use --ignore-paused to override): unknown";
+        assert_eq!(
+            [frozen, "the queue is paused"].map(health),
+            [Health::Starting, Health::Unhealthy]
+        );
+    }
+
+    #[test]
+    fn a_row_of_the_list_tells_health_and_exit_code() {
+        let read = |state: &str, status: &str| {
+            let row = json!({"Id": "c1", "Labels": {label::TASK_ID: "t1"}, "State": state, "Status": status});
+            let container = listed(serde_json::from_value(row).unwrap()).unwrap();
+            (container.phase, container.health)
+        };
+        let running = |health| (Phase::Running { pid: 0 }, health);
+        let exited = |code| (Phase::Exited { code }, Health::Unchecked);
+        assert_eq!(read("created", "Created"), (Phase::Created, Health::Unchecked));
+        assert_eq!(read("running", "Up 2 minutes"), running(Health::Unchecked));
+        assert_eq!(
+            read("running", "Up 1 second (health: starting)"),
+            running(Health::Starting)
+        );
+        assert_eq!(
+            read("running", "Up 2 hours (unhealthy)"),
+            running(Health::Unhealthy)
+        );
+        assert_eq!(read("paused", "Up 2 hours (Paused)"), running(Health::Unchecked));
+        assert_eq!(read("exited", "Exited (0) 5 seconds ago"), exited(0));
+        assert_eq!(read("exited", "Exited (137) 5 seconds ago"), exited(137));
+        assert_eq!(read("dead", "Dead"), exited(UNKNOWN_EXIT));
+    }
+}

@@ -1,0 +1,150 @@
+//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a folder. Also finds out whether
+//! the volumes of a task are really local.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
+use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
+use skep_model::Mount;
+use skep_orchestrator::placement::is_local_volume;
+
+use super::create::{Creation, label};
+use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
+
+/// A running container that has mounted a folder, or something inside it.
+pub struct Mounter {
+    pub name: String,
+    pub is_task: bool,
+}
+
+impl Engine {
+    pub async fn volumes(&self) -> Result<Vec<Volume>, EngineError> {
+        let docker = self.client("list", "volumes")?;
+        let listed = within(
+            "list",
+            "volumes",
+            READ,
+            docker.list_volumes(None::<ListVolumesOptions>),
+        )
+        .await?;
+        Ok(listed.volumes.unwrap_or_default())
+    }
+
+    /// `None`: there is no such volume.
+    pub async fn volume(&self, name: &str) -> Result<Option<Volume>, EngineError> {
+        let docker = self.client("inspect volume", name)?;
+        match within("inspect volume", name, READ, docker.inspect_volume(name)).await {
+            Err(error) if error.status() == Some(404) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Sets [`label::DATA_ELSEWHERE`] if each of the task's `mounts` that looks local is a volume with another driver or with options.
+    pub async fn mark_data_elsewhere(
+        &self,
+        mounts: &[Mount],
+        creation: &mut Creation,
+    ) -> Result<(), EngineError> {
+        let local = mounts.iter().filter(|mount| is_local_volume(mount));
+        let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
+        // The creation has the volumes' names with their templates expanded.
+        let expanded = creation
+            .body
+            .host_config
+            .iter()
+            .flat_map(|host| host.mounts.iter().flatten());
+        let names: Vec<String> = expanded
+            .filter(|mount| {
+                mount
+                    .target
+                    .as_ref()
+                    .is_some_and(|target| targets.contains(&target))
+            })
+            .filter_map(|mount| mount.source.clone())
+            .collect();
+        for name in &names {
+            let volume = self.volume(name).await?;
+            if volume.is_none_or(|volume| is_local(&volume)) {
+                return Ok(());
+            }
+        }
+        if !names.is_empty() {
+            let labels = creation.body.labels.get_or_insert_default();
+            labels.insert(label::DATA_ELSEWHERE.to_string(), "true".to_string());
+        }
+        Ok(())
+    }
+
+    /// Creates a local volume. If the volume exists, the Engine leaves it as it is.
+    pub async fn create_volume(
+        &self,
+        name: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<Volume, EngineError> {
+        let docker = self.client("create volume", name)?;
+        let request = VolumeCreateRequest {
+            name: Some(name.to_string()),
+            driver: Some("local".to_string()),
+            labels: Some(labels),
+            ..VolumeCreateRequest::default()
+        };
+        within("create volume", name, CHANGE, docker.create_volume(request)).await
+    }
+
+    /// Removes a volume, unless a container refers to it. A stopped container counts, too.
+    pub async fn remove_unused_volume(&self, name: &str) -> Result<(), EngineError> {
+        let docker = self.client("remove volume", name)?;
+        let call = docker.remove_volume(name, None::<RemoveVolumeOptions>);
+        match within("remove volume", name, CHANGE, call).await {
+            Err(error) if error.status() == Some(409) => Ok(()),
+            other => gone_is_fine(other),
+        }
+    }
+
+    pub async fn mounters(&self, folder: &Path) -> Result<Vec<Mounter>, EngineError> {
+        let has_mounted = |container: &ContainerSummary| {
+            let mut sources = container
+                .mounts
+                .iter()
+                .flatten()
+                .filter_map(|mount| mount.source.as_ref());
+            sources.any(|source| Path::new(source).starts_with(folder))
+        };
+        let running = self.list(false, None).await?;
+        let mounters = running.into_iter().filter(has_mounted).map(|container| Mounter {
+            name: name_of(&container),
+            is_task: container
+                .labels
+                .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
+        });
+        Ok(mounters.collect())
+    }
+
+    /// The name of a running container that may write to a parent of the folder. A container that may write to `/` does not count,
+    /// because it controls the host anyway.
+    pub async fn writer_above(&self, folder: &Path) -> Result<Option<String>, EngineError> {
+        let is_parent = |source: &str| {
+            source != "/"
+                && folder
+                    .ancestors()
+                    .skip(1)
+                    .any(|parent| parent == Path::new(source))
+        };
+        let is_writer = |container: &&ContainerSummary| {
+            let mut mounts = container.mounts.iter().flatten();
+            mounts.any(|mount| mount.rw != Some(false) && mount.source.as_deref().is_some_and(is_parent))
+        };
+        Ok(self.list(false, None).await?.iter().find(is_writer).map(name_of))
+    }
+}
+
+/// Whether the volume's data exists only on this node.
+pub fn is_local(volume: &Volume) -> bool {
+    volume.driver == "local" && volume.options.is_empty()
+}
+
+fn name_of(container: &ContainerSummary) -> String {
+    let names = container.names.as_deref().unwrap_or_default();
+    names.concat().trim_start_matches('/').to_string()
+}

@@ -1,0 +1,252 @@
+//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. `skep docker-socket take` can
+//! move the socket only if dockerd gets it from systemd. If dockerd opens the socket itself, this module reconfigures dockerd. The
+//! change can be undone.
+
+use std::path::Path;
+
+use anyhow::Context;
+use serde_json::{Map, Value, json};
+use skep_host::docker_socket::PLAINS;
+
+use super::live_restore::{parse, print, read, replace};
+
+const OPTION: &str = "hosts";
+/// The socket that systemd passes.
+const PASSED: &str = "fd://";
+/// In the drop-in, before what `hosts` had in place of [`PASSED`].
+const REMARK: &str = "# hosts had ";
+const NOTHING: &str = "nothing";
+
+/// Where dockerd listens.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Hosts {
+    pub all: Vec<String>,
+    /// By options of its command line, which Skep does not change.
+    pub by_options: bool,
+}
+
+/// Where dockerd listens from its next start on.
+#[derive(Debug, Default)]
+pub struct Listening {
+    /// Why its socket cannot be moved, and what to do.
+    pub obstacle: Option<(String, String)>,
+    /// dockerd opens its socket itself, but Skep can change that.
+    pub opens_own: bool,
+    /// Addresses of clients that do not use the socket.
+    pub tcp: Vec<String>,
+}
+
+/// Who does not reach Skep.
+pub fn around(tcp: &[String]) -> String {
+    format!(
+        "clients that use {} reach the Docker Engine, not Skep: they see no service and no node of the swarm",
+        tcp.join(" or ")
+    )
+}
+
+pub const AROUND_REMEDY: &str =
+    "Have them use DOCKER_HOST=ssh://USER@HOST with the name of this host, which leads to Skep";
+
+impl Hosts {
+    /// `command`: dockerd with its options. `settings`: the text of `daemon.json`.
+    pub fn read(command: &str, settings: &str) -> Hosts {
+        let by_options = options(command);
+        if !by_options.is_empty() {
+            return Hosts {
+                all: by_options,
+                by_options: true,
+            };
+        }
+        let settings: Value = serde_json::from_str(settings).unwrap_or_default();
+        let listed = settings[OPTION].as_array().into_iter().flatten();
+        let listed = listed.filter_map(|host| Some(host.as_str()?.to_string()));
+        Hosts {
+            all: listed.collect(),
+            by_options: false,
+        }
+    }
+
+    pub fn are_passed(&self) -> bool {
+        self.all.iter().any(|host| host.starts_with(PASSED))
+    }
+
+    /// Those of clients elsewhere.
+    pub fn tcp(&self) -> Vec<&str> {
+        let all = self.all.iter().map(String::as_str);
+        all.filter(|host| host.starts_with("tcp://")).collect()
+    }
+
+    /// Why the socket cannot be moved, and what to do. `file`: where the options stand, if that is known.
+    pub fn obstacle(&self, file: Option<&str>) -> Option<(String, String)> {
+        let own = self.all.iter().find(|host| is_plain(host));
+        if self.are_passed() || !self.by_options && (own.is_some() || self.all.is_empty()) {
+            return None;
+        }
+        let then = "then run: skep docker-socket take";
+        let Some(own) = own else {
+            let text = format!(
+                "dockerd does not listen on {}, where docker commands look for it",
+                skep_host::docker_socket::PLAIN
+            );
+            let place = if self.by_options {
+                "give it the option -H fd://"
+            } else {
+                "add \"fd://\" to hosts in /etc/docker/daemon.json"
+            };
+            return Some((text, format!("{place}, {then}")));
+        };
+        let text = format!(
+            "dockerd opens its socket itself (-H {own}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
+             would make a swarm of Docker's own"
+        );
+        let file = file.unwrap_or("its systemd unit (systemctl cat docker)");
+        Some((
+            text,
+            format!("write -H fd:// in place of -H {own} in {file}, {then}"),
+        ))
+    }
+}
+
+fn options(command: &str) -> Vec<String> {
+    let mut words = command.split_whitespace();
+    let mut found = Vec::new();
+    while let Some(word) = words.next() {
+        let host = match word {
+            "-H" | "--host" => words.next(),
+            _ => word
+                .strip_prefix("--host=")
+                .or_else(|| word.strip_prefix("-H").map(|host| host.trim_start_matches('='))),
+        };
+        found.extend(host.map(|host| host.trim_matches(['"', '\'']).to_string()));
+    }
+    found
+}
+
+fn is_plain(host: &str) -> bool {
+    host.strip_prefix("unix://")
+        .is_some_and(|path| path.is_empty() || PLAINS.contains(&path))
+}
+
+/// The settings with the socket of systemd, and what to write into the drop-in; `None` if they have it already.
+fn passed(text: &str) -> anyhow::Result<Option<(String, String)>> {
+    let mut settings = parse(text)?;
+    let before = match settings.get_mut(OPTION) {
+        None => {
+            settings.insert(OPTION.to_string(), json!([PASSED]));
+            NOTHING.to_string()
+        }
+        Some(hosts) => {
+            let mut all = hosts.as_array_mut().into_iter().flatten();
+            let Some(own) = all.find(|host| host.as_str().is_some_and(is_plain)) else {
+                return Ok(None);
+            };
+            let before = own.as_str().unwrap_or_default().to_string();
+            *own = json!(PASSED);
+            before
+        }
+    };
+    Ok(Some((print(&settings), format!("{REMARK}{before}"))))
+}
+
+/// Undoes [`passed`]; `None` if nothing is left in the file.
+fn own_again(text: &str, before: &str) -> anyhow::Result<Option<String>> {
+    let mut settings: Map<String, Value> = parse(text)?;
+    if before == NOTHING {
+        if settings.get(OPTION) == Some(&json!([PASSED])) {
+            settings.remove(OPTION);
+        }
+    } else if let Some(hosts) = settings.get_mut(OPTION).and_then(Value::as_array_mut)
+        && let Some(host) = hosts.iter_mut().find(|host| **host == json!(PASSED))
+    {
+        *host = json!(before);
+    }
+    Ok((!settings.is_empty()).then(|| print(&settings)))
+}
+
+/// The settings by which dockerd takes its socket from systemd, and a line for the drop-in by which [`give_back`] undoes this; `None` if
+/// it does so already.
+///
+/// # Errors
+/// When the file cannot be read, or is not a JSON object.
+pub fn planned(path: &Path) -> anyhow::Result<Option<(String, String)>> {
+    passed(&read(path)?).with_context(|| path.display().to_string())
+}
+
+/// The line of [`planned`] in a drop-in.
+pub fn remark(drop_in: &str) -> Option<&str> {
+    drop_in.lines().find(|line| line.starts_with(REMARK))
+}
+
+/// From its next start on, dockerd opens its socket itself if it did so before.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub fn give_back(path: &Path, drop_in: &str) -> anyhow::Result<()> {
+    let Some(before) = remark(drop_in).and_then(|line| line.strip_prefix(REMARK)) else {
+        return Ok(());
+    };
+    if !path.exists() {
+        return Ok(());
+    }
+    match own_again(&read(path)?, before).with_context(|| path.display().to_string())? {
+        Some(text) => replace(path, &text),
+        None => std::fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_known_who_opens_the_socket() {
+        let by_options = |command: &str| Hosts::read(command, "");
+        let debian = by_options("/usr/sbin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock");
+        assert!(debian.are_passed() && debian.obstacle(None).is_none());
+        let own = by_options("/usr/bin/dockerd -H unix:///var/run/docker.sock --host=tcp://0.0.0.0:2375");
+        assert_eq!(own.tcp(), ["tcp://0.0.0.0:2375"]);
+        let (text, remedy) = own
+            .obstacle(Some("/etc/systemd/system/docker.service.d/own.conf"))
+            .unwrap();
+        assert!(text.contains("docker swarm init would make"), "{text}");
+        assert!(
+            remedy.contains("in place of -H unix:///var/run/docker.sock in /etc/systemd"),
+            "{remedy}"
+        );
+        assert!(
+            by_options("dockerd -H tcp://0.0.0.0:2375")
+                .obstacle(None)
+                .is_some()
+        );
+        // What Skep changes itself.
+        for settings in [
+            "",
+            "{}",
+            r#"{"hosts": ["tcp://[::]:2376", "unix:///run/docker.sock"]}"#,
+        ] {
+            assert_eq!(
+                Hosts::read("/usr/bin/dockerd", settings).obstacle(None),
+                None,
+                "{settings}"
+            );
+        }
+        let remote = Hosts::read("/usr/bin/dockerd", r#"{"hosts": ["tcp://[::]:2376"]}"#);
+        assert!(remote.obstacle(None).unwrap().1.starts_with("add \"fd://\""));
+    }
+
+    #[test]
+    fn the_settings_are_as_before_afterwards() {
+        for before in [
+            "",
+            r#"{"live-restore": true}"#,
+            r#"{"hosts": ["unix:///var/run/docker.sock", "tcp://0.0.0.0:2375"], "debug": true}"#,
+        ] {
+            let (text, remark) = passed(before).unwrap().unwrap();
+            assert!(text.contains(PASSED) && !text.contains("unix:"), "{text}");
+            assert_eq!(passed(&text).unwrap(), None, "a second time");
+            let after = own_again(&text, remark.strip_prefix(REMARK).unwrap()).unwrap();
+            let after = after.unwrap_or_default();
+            assert_eq!(parse(&after).unwrap(), parse(before).unwrap());
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Switches Docker's option `live-restore` on and off in `/etc/docker/daemon.json`, so that containers keep running while Docker
+//! restarts. All other settings in the file are kept.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use serde_json::{Map, Value};
+use skep_common::{if_found, or_empty};
+
+const OPTION: &str = "live-restore";
+
+/// Adds the option to a text of `daemon.json`; `None` if it is on there already.
+///
+/// # Errors
+/// When the text is not a JSON object, or switches the option off.
+fn with(text: &str) -> anyhow::Result<Option<String>> {
+    let mut settings = parse(text)?;
+    match settings.get(OPTION) {
+        None => {}
+        Some(Value::Bool(true)) => return Ok(None),
+        Some(_) => bail!("it switches {OPTION} off, so a restart of Docker would stop all containers"),
+    }
+    settings.insert(OPTION.to_string(), Value::Bool(true));
+    Ok(Some(print(&settings)))
+}
+
+/// Takes the option out; `None` if nothing else is in the text.
+fn without(text: &str) -> anyhow::Result<Option<String>> {
+    let mut settings = parse(text)?;
+    settings.remove(OPTION);
+    Ok((!settings.is_empty()).then(|| print(&settings)))
+}
+
+pub(super) fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
+    if text.trim().is_empty() {
+        return Ok(Map::new());
+    }
+    serde_json::from_str(text).context("it is not a JSON object")
+}
+
+pub(super) fn print(settings: &Map<String, Value>) -> String {
+    format!("{:#}\n", Value::Object(settings.clone()))
+}
+
+pub(super) fn read(path: &Path) -> anyhow::Result<String> {
+    or_empty(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
+}
+
+/// Whether the file has the option, with either value.
+pub(super) fn is_named(path: &Path) -> anyhow::Result<bool> {
+    let settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
+    Ok(settings.contains_key(OPTION))
+}
+
+/// Fails where [`switch_on`] would refuse. Changes nothing.
+pub(super) fn check(path: &Path) -> anyhow::Result<()> {
+    with(&read(path)?)
+        .map(drop)
+        .with_context(|| path.display().to_string())
+}
+
+/// Whether the file was changed. Docker reads it when it is reloaded.
+///
+/// # Errors
+/// When the file cannot be read or written, or switches the option off.
+pub fn switch_on(path: &Path) -> anyhow::Result<bool> {
+    let changed = with(&read(path)?).with_context(|| path.display().to_string())?;
+    let Some(text) = changed else { return Ok(false) };
+    replace(path, &text)?;
+    Ok(true)
+}
+
+/// Writes that the option is off: when Docker is reloaded, it ignores an option that is gone.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub fn switch_off(path: &Path) -> anyhow::Result<()> {
+    replace(path, &switched_off(path)?)
+}
+
+/// What the file would be with the option off.
+///
+/// # Errors
+/// When the file cannot be read, or is not a JSON object.
+pub fn switched_off(path: &Path) -> anyhow::Result<String> {
+    let mut settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
+    settings.insert(OPTION.to_string(), Value::Bool(false));
+    Ok(print(&settings))
+}
+
+/// Removes the option, and the file if nothing else is in it.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub fn forget(path: &Path) -> anyhow::Result<()> {
+    match without(&read(path)?).with_context(|| path.display().to_string())? {
+        Some(text) => replace(path, &text),
+        None => fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
+    }
+}
+
+/// A crash leaves the old or the new file: with half of one, Docker does not start.
+pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
+    // A link stays, and so do mode and owner: there may be passwords in the file.
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+    let temporary = path.with_extension("json.skep");
+    let write = || {
+        fs::create_dir_all(path.parent().unwrap_or(&path))?;
+        let before = if_found(fs::metadata(&path))?;
+        let mut options = OpenOptions::new();
+        let mode = before.as_ref().map_or(0o644, |before| before.mode() & 0o777);
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&temporary)?;
+        if let Some(before) = before {
+            fchown(&file, Some(before.uid()), Some(before.gid()))?;
+        }
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &path)
+    };
+    write().with_context(|| format!("write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn other_settings_stay() {
+        let text = r#"{"data-root": "/srv/docker", "log-opts": {"max-size": "10m"}}"#;
+        let on = with(text).unwrap().unwrap();
+        let read: Value = serde_json::from_str(&on).unwrap();
+        assert_eq!(read["live-restore"], true);
+        assert_eq!(
+            (&read["data-root"], &read["log-opts"]["max-size"]),
+            (&"/srv/docker".into(), &"10m".into())
+        );
+        assert_eq!(with(&on).unwrap(), None);
+        let off: Value = serde_json::from_str(&without(&on).unwrap().unwrap()).unwrap();
+        assert_eq!(off, serde_json::from_str::<Value>(text).unwrap());
+        assert_eq!(without(&with("").unwrap().unwrap()).unwrap(), None);
+    }
+
+    #[test]
+    fn what_cannot_be_changed_stays_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("daemon.json");
+        fs::write(&path, "{}").unwrap();
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
+        assert!(switch_on(&path).unwrap());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        for (text, reason) in [
+            ("{,", "not a JSON object"),
+            (r#"{"live-restore": false}"#, "switches live-restore off"),
+        ] {
+            fs::write(&path, text).unwrap();
+            let error = format!("{:#}", switch_on(&path).unwrap_err());
+            assert!(error.contains(reason), "{error}");
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
+    }
+}

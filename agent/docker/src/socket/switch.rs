@@ -1,0 +1,407 @@
+//! `skep docker-socket take` and `release`. Containers keep running during both commands, and both can be repeated after a failed
+//! step. The switch is refused if Docker is in Swarm mode, `docker.socket` is missing, `live-restore` is off, or dockerd opens its own
+//! socket.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+use skep_common::or_empty;
+use skep_host::docker_socket::{DROP_IN, MOVED, PLAIN, in_swarm_mode, is_taken, of_engine};
+use skep_host::io::systemd::{is_active, property, systemctl};
+use skep_host::say;
+use tokio::time::sleep;
+
+use super::hosts::{self, AROUND_REMEDY, Hosts, Listening, around};
+use super::live_restore;
+use crate::engine::Engine;
+use crate::swarm_mode_cleanup;
+
+pub const SETTINGS: &str = "/etc/docker/daemon.json";
+/// What the drop-in is called while it is given back: systemd does not read it any more.
+const GIVEN_BACK: &str = "/etc/systemd/system/docker.socket.d/skep.released";
+/// In the drop-in: `release` switches live-restore off again.
+const WAS_OFF: &str = "# live-restore was off before.";
+const RELAY: &str = "skep-docker.socket";
+const DOCKER: [&str; 2] = ["docker.service", "docker.socket"];
+/// Docker reads its settings within milliseconds of a reload.
+const RELOAD_TRIES: u32 = 50;
+
+/// Lets plain `docker` commands reach Skep.
+///
+/// # Errors
+/// When this cannot be done on this host. Then everything is as before.
+pub async fn take() -> anyhow::Result<()> {
+    if is_taken() && is_active(RELAY).await? && is_active("docker.socket").await? {
+        say!("plain docker commands reach Skep already");
+        return Ok(());
+    }
+    check_host()?;
+    // An earlier try may have ended before Docker moved.
+    let has_moved = is_taken() && Path::new(MOVED).exists();
+    let engine = Engine::new(if has_moved { MOVED } else { PLAIN }.into());
+    refuse_swarm_mode(&engine).await?;
+    let listening = without_obstacle().await?;
+    let started_by = dockerd_command().await?;
+    remove_swarm_leftovers(&started_by).await?;
+    let was_off = switch_live_restore_on(&engine, &started_by).await? || has_remark(DROP_IN);
+    say!("moving the Docker Engine's socket to {MOVED}; Docker restarts, and all containers go on");
+    // If an earlier try was interrupted, it has stopped Docker.
+    let was_running = is_taken() || is_wanted("docker.service").await?;
+    if let Err(error) = move_away(was_off, was_running, listening.opens_own).await {
+        return match give_back(was_running).await {
+            Ok(()) => Err(error.context("everything is as before")),
+            Err(undo) => Err(undo.context(format!(
+                "{error:#}. Run skep docker-socket release to undo the rest"
+            ))),
+        };
+    }
+    say!("docker commands reach Skep now, without DOCKER_HOST. `skep docker-socket release` ends that");
+    name_those_that_lost_it().await;
+    if !listening.tcp.is_empty() {
+        say!("{}. {}", around(&listening.tcp), AROUND_REMEDY);
+    }
+    Ok(())
+}
+
+/// Gives the Docker Engine its socket back.
+///
+/// # Errors
+/// When a step fails. It can be repeated.
+pub async fn release() -> anyhow::Result<()> {
+    if !is_taken() && !Path::new(GIVEN_BACK).exists() {
+        say!("plain docker commands reach the Docker Engine already");
+        return Ok(());
+    }
+    say!("moving the Docker Engine's socket back to {PLAIN}; Docker restarts, and all containers go on");
+    let was_running = !is_taken() || is_wanted("docker.service").await?;
+    give_back(was_running).await?;
+    say!("docker commands reach the Docker Engine now");
+    name_those_that_lost_it().await;
+    Ok(())
+}
+
+/// Changes nothing.
+///
+/// # Errors
+/// When [`take`] would refuse for another reason than Swarm mode.
+pub async fn check() -> anyhow::Result<()> {
+    check_host()?;
+    live_restore::check(Path::new(SETTINGS))?;
+    without_obstacle().await.map(drop)
+}
+
+/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it. [`release`] leaves the option
+/// there if [`take`] was interrupted before it had noted that the option was off.
+///
+/// # Errors
+/// When the settings cannot be changed, or Docker does not read them.
+pub async fn end_live_restore() -> anyhow::Result<()> {
+    if !live_restore::is_named(Path::new(SETTINGS))? {
+        return Ok(());
+    }
+    say!("switching live-restore off in {SETTINGS}: Docker's Swarm mode does not work with it");
+    switch_live_restore_off().await
+}
+
+async fn without_obstacle() -> anyhow::Result<Listening> {
+    // The unit may have been mended since Docker started.
+    systemctl(&["daemon-reload"]).await?;
+    let listening = listening().await?;
+    if let Some((text, remedy)) = &listening.obstacle {
+        bail!("{text}. To mend it, {remedy}");
+    }
+    Ok(listening)
+}
+
+fn check_host() -> anyhow::Result<()> {
+    skep_ebpf_loader::check_programs()?;
+    if let Err(findings) = skep_ebpf_loader::check_kernel() {
+        bail!("Skep cannot run on this host:\n  {}", findings.join("\n  "));
+    }
+    ensure!(
+        sd_notify::booted()?,
+        "this host was not started by systemd, which holds the sockets"
+    );
+    ensure!(
+        has_unit(RELAY),
+        "there is no systemd unit {RELAY}, which the package of Skep has"
+    );
+    Ok(())
+}
+
+fn has_unit(unit: &str) -> bool {
+    let folders = [
+        "/etc/systemd/system",
+        "/run/systemd/system",
+        "/usr/lib/systemd/system",
+        "/lib/systemd/system",
+    ];
+    folders.iter().any(|folder| Path::new(folder).join(unit).exists())
+}
+
+/// A stopped Engine does not say it: with live-restore on, it would not even start in Swarm mode.
+async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
+    let is_in_swarm_mode = match engine.info().await {
+        Ok(info) => info.swarm_active,
+        Err(_) => data_root().join("swarm/docker-state.json").exists(),
+    };
+    ensure!(!is_in_swarm_mode, in_swarm_mode(engine.socket()));
+    Ok(())
+}
+
+/// Every way from Docker's Swarm mode to Skep takes the socket, so the leftovers are removed here.
+async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
+    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
+    let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
+    if started_by.contains("cluster-store") || settings.contains("cluster-store") {
+        return Ok(());
+    }
+    let removed = swarm_mode_cleanup::remove_leftovers().await?;
+    if !removed.is_empty() {
+        say!(
+            "removed what Docker's Swarm mode left behind: {}",
+            removed.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Where Docker's settings put its images, containers and swarm.
+pub fn data_root() -> PathBuf {
+    let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
+    let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
+    PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))
+}
+
+/// Where dockerd listens from its next start on.
+///
+/// # Errors
+/// When there is no systemctl, or Docker's settings cannot be read.
+pub async fn listening() -> anyhow::Result<Listening> {
+    if !has_unit("docker.socket") {
+        let text = "Docker does not come from a package that Skep can work with: there is no systemd unit docker.socket";
+        let remedy = "install docker.io or docker-ce in place of it, then run: skep docker-socket take";
+        return Ok(Listening {
+            obstacle: Some((text.to_string(), remedy.to_string())),
+            ..Listening::default()
+        });
+    }
+    let settings = live_restore::read(Path::new(SETTINGS))?;
+    let (running, unit) = (
+        dockerd_command().await?,
+        property("docker.service", "ExecStart").await?,
+    );
+    let (now, next) = (Hosts::read(&running, &settings), Hosts::read(&unit, &settings));
+    // The unit may have its options from variables, which only the process shows.
+    let hosts = if now.are_passed() || (now.by_options && !next.by_options && unit.contains('$')) {
+        now
+    } else {
+        next
+    };
+    let mut obstacle = hosts.obstacle(None);
+    if obstacle.is_some() {
+        obstacle = hosts.obstacle(file_with_options().await?.as_deref());
+    }
+    let tcp = hosts.tcp().into_iter().map(String::from).collect();
+    Ok(Listening {
+        opens_own: obstacle.is_none() && !hosts.are_passed(),
+        obstacle,
+        tcp,
+    })
+}
+
+/// The file of Docker's unit that has dockerd open a socket itself.
+async fn file_with_options() -> anyhow::Result<Option<String>> {
+    let own = property("docker.service", "FragmentPath").await?;
+    let more = property("docker.service", "DropInPaths").await?;
+    let mut files = own.split_whitespace().chain(more.split_whitespace()).rev();
+    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.contains("unix://"));
+    Ok(files.find(has_options).map(String::from))
+}
+
+/// With all its options, if it runs: the unit may have them from variables.
+async fn dockerd_command() -> anyhow::Result<String> {
+    let pid = property("docker.service", "MainPID").await?;
+    match fs::read(format!("/proc/{pid}/cmdline")) {
+        Ok(command) if pid != "0" => Ok(String::from_utf8_lossy(&command).replace('\0', " ")),
+        _ => property("docker.service", "ExecStart").await,
+    }
+}
+
+/// Whether it was off in Docker's settings: by them Docker starts again, and without the option it stops all containers that it
+/// finds.
+async fn switch_live_restore_on(engine: &Engine, started_by: &str) -> anyhow::Result<bool> {
+    // Docker does not start if an option is in both places.
+    let has_flag = started_by.contains("--live-restore");
+    let was_off = !has_flag && live_restore::switch_on(Path::new(SETTINGS))?;
+    if was_off {
+        say!("switched live-restore on in {SETTINGS}: containers go on while Docker restarts");
+    }
+    let read = match is_active("docker.service").await? {
+        true => reload(engine, true).await,
+        false => Ok(()),
+    };
+    if let Err(error) = read {
+        if was_off {
+            live_restore::forget(Path::new(SETTINGS))?;
+        }
+        return Err(error);
+    }
+    Ok(was_off)
+}
+
+/// Has Docker read its settings, and waits until live-restore is as it should be.
+///
+/// # Errors
+/// When Docker does not change it.
+pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
+    if engine.info().await?.live_restore == is_on {
+        return Ok(());
+    }
+    // What the unit's reload does. While the host shuts down, systemd takes no such job.
+    let pid: i32 = property("docker.service", "MainPID")
+        .await?
+        .parse()
+        .unwrap_or_default();
+    ensure!(pid > 0, "Docker does not run");
+    kill(Pid::from_raw(pid), Signal::SIGHUP).context("have Docker read its settings")?;
+    for _ in 0..RELOAD_TRIES {
+        if engine.info().await?.live_restore == is_on {
+            return Ok(());
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    bail!("Docker was reloaded, but did not change live-restore")
+}
+
+/// `was_off`: live-restore. `opens_own`: dockerd does not take its socket from systemd yet.
+async fn move_away(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
+    let remark = if was_off { WAS_OFF } else { "" };
+    let before = fs::read_to_string(DROP_IN).unwrap_or_default();
+    let settings = Path::new(SETTINGS);
+    let planned = if opens_own {
+        hosts::planned(settings)?
+    } else {
+        None
+    };
+    let hosts = match &planned {
+        Some((_, remark)) => remark,
+        // Of an earlier try, if it had come so far.
+        None => hosts::remark(&before).unwrap_or_default(),
+    };
+    let text = format!(
+        "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{remark}\n{hosts}\n\
+         [Socket]\nListenStream=\nListenStream={MOVED}\n"
+    );
+    let folder = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
+    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+    fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
+    if let Some((text, _)) = planned {
+        live_restore::replace(settings, &text)?;
+    }
+    restart_docker(&["enable", "--now", RELAY], was_running).await?;
+    if was_running {
+        let moved = Engine::new(MOVED.into());
+        moved
+            .info()
+            .await
+            .context("the Docker Engine does not use its new socket")?;
+    }
+    Ok(())
+}
+
+async fn give_back(was_running: bool) -> anyhow::Result<()> {
+    if is_taken() {
+        fs::rename(DROP_IN, GIVEN_BACK).with_context(|| format!("rename {DROP_IN}"))?;
+    }
+    hosts::give_back(
+        Path::new(SETTINGS),
+        &fs::read_to_string(GIVEN_BACK).unwrap_or_default(),
+    )?;
+    let relay = ["disable", "--now", RELAY, "skep-docker.service"];
+    restart_docker(&relay, was_running).await?;
+    // systemd leaves the old socket there, and nobody listens on it.
+    remove(Path::new(MOVED).parent(), |folder| fs::remove_dir_all(folder))?;
+    if has_remark(GIVEN_BACK) {
+        switch_live_restore_off().await?;
+    }
+    remove(Some(Path::new(GIVEN_BACK)), |file| fs::remove_file(file))?;
+    // Others may have drop-ins there.
+    drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
+    Ok(())
+}
+
+fn has_remark(path: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains(WAS_OFF))
+}
+
+fn remove(path: Option<&Path>, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    or_empty(how(path)).with_context(|| format!("remove {}", path.display()))
+}
+
+async fn switch_live_restore_off() -> anyhow::Result<()> {
+    if !is_active("docker.service").await? {
+        say!(
+            "live-restore stays on in {SETTINGS}: without it, Docker would stop running containers at its start"
+        );
+        return Ok(());
+    }
+    live_restore::switch_off(Path::new(SETTINGS))?;
+    reload(&Engine::new(of_engine(None)), false).await?;
+    live_restore::forget(Path::new(SETTINGS))
+}
+
+/// The agent restarts while Docker is stopped: it reads at its start where the Engine is, and Docker needs its network driver
+/// when it starts. After an error, the other steps follow: Docker must not stay down.
+async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
+    // Units that need Docker would be stopped with it, and not started again.
+    let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER[..]].concat();
+    let mut steps = vec![vec!["daemon-reload"], stop];
+    if is_wanted("skep.service").await? {
+        steps.push(vec!["restart", "skep.service"]);
+    }
+    steps.push(relay.to_vec());
+    // A few restarts within a minute count as a failure.
+    steps.push([&["reset-failed"], &DOCKER[..]].concat());
+    steps.push(vec!["start", "docker.socket"]);
+    if was_running {
+        steps.push(vec!["start", "docker.service"]);
+    }
+    let mut result = Ok(());
+    for step in steps {
+        result = result.and(systemctl(&step).await);
+    }
+    result
+}
+
+/// Whether a unit runs, or is about to.
+async fn is_wanted(unit: &str) -> anyhow::Result<bool> {
+    let state = property(unit, "ActiveState").await?;
+    Ok(!matches!(state.as_str(), "" | "inactive" | "failed"))
+}
+
+/// Containers keep the socket that they mounted, and nobody listens on it any more. The socket has moved by now, so an error here
+/// is only printed.
+async fn name_those_that_lost_it() {
+    // A question would start Docker if it was stopped.
+    if !matches!(is_active("docker.service").await, Ok(true)) {
+        return;
+    }
+    match Engine::new(of_engine(None))
+        .containers_that_mount(&skep_host::docker_socket::PLAINS)
+        .await
+    {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => say!(
+            "restart these containers, which have mounted Docker's socket: {}",
+            names.join(", ")
+        ),
+        Err(error) => say!("restart all containers that have mounted Docker's socket ({error})"),
+    }
+}

@@ -1,0 +1,150 @@
+//! Writes and removes a task's files on this host. The files for secrets and configs exist only in memory. The task also gets a
+//! directory on disk. `core/payloads.rs` defines the contents, and `core/leftover.rs` decides when to delete the files.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_common::{FileContext, FileError, if_found, or_empty};
+
+use crate::core::payloads::PayloadFile;
+use crate::core::remap::Remap;
+
+/// Where a file stands on the host, and in the container.
+pub type Placed = (PathBuf, String);
+
+/// Each task has a directory of its name in both.
+#[derive(Clone, Debug)]
+pub struct TaskFiles {
+    disk: PathBuf,
+    memory: PathBuf,
+}
+
+impl TaskFiles {
+    pub fn new(state_dir: &Path, run_dir: &Path) -> TaskFiles {
+        TaskFiles {
+            disk: state_dir.join("tasks"),
+            memory: run_dir.join("tasks"),
+        }
+    }
+
+    pub fn state_dir(&self) -> PathBuf {
+        self.disk.parent().map(PathBuf::from).unwrap_or_default()
+    }
+
+    /// The task's directory on disk.
+    pub fn directory(&self, task_id: &str) -> PathBuf {
+        self.disk.join(task_id)
+    }
+
+    /// Writes the files into a file system in memory that is the task's own, in place of an earlier one.
+    ///
+    /// # Errors
+    /// [`FileError`]; what was written so far is gone with the next call, or with [`TaskFiles::remove`].
+    pub fn write(
+        &self,
+        task_id: &str,
+        files: &[PayloadFile],
+        remap: Remap,
+    ) -> Result<Vec<Placed>, FileError> {
+        if files.is_empty() {
+            return Ok(Vec::new());
+        }
+        let directory = self.memory.join(task_id);
+        remove(&directory)?;
+        let mounted = fs::create_dir_all(&directory).and_then(|()| mount_memory(&directory));
+        mounted.on_file("make the file system in memory", &directory)?;
+        let mut placed = Vec::with_capacity(files.len());
+        for (number, file) in files.iter().enumerate() {
+            let path = directory.join(number.to_string());
+            write_file(&path, file, remap).on_file("write", &path)?;
+            placed.push((path, file.target.clone()));
+        }
+        Ok(placed)
+    }
+
+    /// Removes the task's secrets and configs. Nothing there is success.
+    pub fn forget(&self, task_id: &str) -> Result<(), FileError> {
+        remove(&self.memory.join(task_id))
+    }
+
+    /// Removes everything that was made for the task. Nothing there is success.
+    pub fn remove(&self, task_id: &str) -> Result<(), FileError> {
+        self.forget(task_id)?;
+        remove(&self.disk.join(task_id))
+    }
+
+    /// Ids of the tasks that something was made for.
+    pub fn task_ids(&self) -> Result<BTreeSet<String>, FileError> {
+        let mut ids = BTreeSet::new();
+        for root in [&self.disk, &self.memory] {
+            let entries = if_found(fs::read_dir(root)).on_file("list", root)?;
+            let entries = entries.into_iter().flatten().flatten();
+            ids.extend(entries.map(|e| e.file_name().to_string_lossy().into_owned()));
+        }
+        Ok(ids)
+    }
+
+    /// Removes what was made for any task. Collects errors and goes on.
+    pub fn clear(&self) -> Vec<FileError> {
+        match self.task_ids() {
+            Ok(ids) => ids.iter().filter_map(|id| self.remove(id).err()).collect(),
+            Err(error) => vec![error],
+        }
+    }
+}
+
+/// Only root looks inside; containers see single files. Memory that may be swapped out would end on a disk, which Linux
+/// 6.4 and later can forbid. Programs may be among the files: configs are used for scripts.
+fn mount_memory(directory: &Path) -> std::io::Result<()> {
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+    let with = |options: &str| mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some(options));
+    match with("mode=0700,noswap") {
+        Err(Errno::EINVAL) => with("mode=0700")?,
+        done => done?,
+    }
+    Ok(())
+}
+
+fn write_file(path: &Path, file: &PayloadFile, remap: Remap) -> std::io::Result<()> {
+    let owner = remap.on_host(file.uid, file.gid);
+    let (uid, gid) =
+        owner.ok_or_else(|| std::io::Error::other("its uid or gid is too large for userns-remap"))?;
+    File::create(path)?.write_all(&file.data)?;
+    chown(path, Some(uid), Some(gid))?;
+    fs::set_permissions(path, Permissions::from_mode(file.mode))
+}
+
+fn remove(directory: &Path) -> Result<(), FileError> {
+    // Containers that still run keep what they have open.
+    while umount2(directory, MntFlags::MNT_DETACH).is_ok() {}
+    or_empty(fs::remove_dir_all(directory)).on_file("remove", directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_made_for_a_task_is_found_and_goes() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = TaskFiles::new(&dir.path().join("state"), &dir.path().join("run"));
+        assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
+        fs::create_dir_all(files.directory("t1")).unwrap();
+        fs::create_dir_all(dir.path().join("run/tasks/t2")).unwrap();
+        assert_eq!(
+            files.task_ids().unwrap(),
+            BTreeSet::from(["t1".into(), "t2".into()])
+        );
+        files.remove("t1").unwrap();
+        files.remove("t1").unwrap();
+        assert_eq!(files.task_ids().unwrap(), BTreeSet::from(["t2".into()]));
+        assert!(files.clear().is_empty());
+        assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
+        assert_eq!(files.write("t3", &[], Remap::default()).unwrap(), []);
+    }
+}

@@ -1,0 +1,181 @@
+//! Finds problems with a host's Docker Engine. The Engine may be missing, too old, in Swarm mode or unable to start. Other checks
+//! cover its socket, its storage driver, `live-restore` and support for memory limits.
+
+use skep_docker::engine::EngineInfo;
+use skep_docker::socket::hosts::{AROUND_REMEDY, Listening, around};
+use skep_orchestrator::finding::Finding;
+
+/// The oldest version that Skep works with.
+const OLDEST: (u32, u32) = (20, 10);
+const INSTALL: &str = "install the Docker Engine, for example: apt install docker.io";
+
+/// Why an Engine does not answer.
+#[derive(Debug, Default)]
+pub struct Silence {
+    pub is_installed: bool,
+    /// systemd gave up to start it, or tries again and again.
+    pub has_failed: bool,
+    /// What dockerd logged last.
+    pub last_words: Option<String>,
+}
+
+/// `error`: the Engine did not answer.
+pub fn silent(error: &str, silence: &Silence) -> Finding {
+    let text = format!("the Docker Engine does not answer: {error}");
+    if !silence.is_installed {
+        return Finding::error("docker", text, INSTALL);
+    }
+    if !silence.has_failed {
+        return Finding::error("docker", text, "systemctl start docker");
+    }
+    let (text, place) = match &silence.last_words {
+        Some(words) => (format!("the Docker Engine does not start: {words}"), "that"),
+        None => (text, "what journalctl -u docker says"),
+    };
+    let remedy = format!("mend {place}, then systemctl reset-failed docker && systemctl start docker");
+    Finding::error("docker", text, remedy)
+}
+
+/// Whether docker commands reach Skep. `is_before`: it is not installed yet, or the host is in no swarm yet.
+pub fn reached(listening: &Listening, is_before: bool) -> Vec<Finding> {
+    let obstacle = listening.obstacle.as_ref().filter(|_| is_before);
+    let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
+    let around = (!listening.tcp.is_empty())
+        .then(|| Finding::warning("docker-tcp", around(&listening.tcp), AROUND_REMEDY));
+    obstacle.into_iter().chain(around).collect()
+}
+
+/// `is_before`: Skep is not installed yet.
+pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let version = &info.description.engine_version;
+    if parsed(version).is_some_and(|version| version < OLDEST) {
+        found.push(Finding::error(
+            "docker-version",
+            format!(
+                "Docker {version} is too old: {}.{} or later is needed",
+                OLDEST.0, OLDEST.1
+            ),
+            "install a newer package of docker.io or docker-ce",
+        ));
+    }
+    if info.swarm_active {
+        found.push(Finding::error(
+            "docker-swarm",
+            "the Docker Engine is in Swarm mode, which Skep replaces",
+            "skep migrate plan shows how to move this swarm. Do not leave it before: on the last manager, docker swarm leave \
+             deletes all services, configs and secrets",
+        ));
+    } else if !info.live_restore && !is_before {
+        found.push(no_live_restore());
+    }
+    // `native` is the counterpart of `vfs` in the containerd image store.
+    if ["vfs", "native", "devicemapper"].contains(&info.storage_driver.as_str()) {
+        found.push(Finding::warning(
+            "docker-storage",
+            format!("Docker's storage driver is {}, which copies files for each container: starts are slow and take much disk space", info.storage_driver),
+            "remove \"storage-driver\" from /etc/docker/daemon.json, restart Docker, and pull the images again",
+        ));
+    }
+    if !info.limits_memory {
+        found.push(Finding::warning(
+            "docker-memory",
+            "memory limits of services have no effect: the kernel has no control group for memory",
+            "add cgroup_enable=memory to the kernel's command line, and reboot",
+        ));
+    }
+    found
+}
+
+fn no_live_restore() -> Finding {
+    Finding::warning(
+        "docker-live-restore",
+        "Docker's live-restore is off: a restart of Docker stops the containers of this node",
+        "add \"live-restore\": true to the settings in /etc/docker/daemon.json, then systemctl reload docker",
+    )
+}
+
+/// Of a version such as `20.10.24+dfsg1`. One that reads otherwise is no release.
+fn parsed(version: &str) -> Option<(u32, u32)> {
+    let mut parts = version.split('.');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::NodeDescription;
+
+    use super::*;
+
+    fn info(version: &str) -> EngineInfo {
+        EngineInfo {
+            swarm_active: false,
+            live_restore: true,
+            storage_driver: "overlay2".to_string(),
+            data_root: "/var/lib/docker".into(),
+            limits_memory: true,
+            description: NodeDescription {
+                engine_version: version.to_string(),
+                ..NodeDescription::default()
+            },
+        }
+    }
+
+    #[test]
+    fn an_old_engine_is_refused() {
+        let ids = |version| {
+            judge(&info(version), false)
+                .into_iter()
+                .map(|f| f.id)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(ids("19.03.15"), ["docker-version"]);
+        for fine in ["20.10.24+dfsg1", "29.1.2", "library-import"] {
+            assert!(ids(fine).is_empty(), "{fine}");
+        }
+    }
+
+    #[test]
+    fn the_remedy_for_a_silent_engine_helps() {
+        let remedy = |silence: &Silence| silent("connection refused", silence);
+        assert_eq!(remedy(&Silence::default()).remedy, INSTALL);
+        let stopped = Silence {
+            is_installed: true,
+            ..Silence::default()
+        };
+        assert_eq!(remedy(&stopped).remedy, "systemctl start docker");
+        let refuses = Silence {
+            is_installed: true,
+            has_failed: true,
+            last_words: Some(
+                "unable to configure the Docker daemon with file /etc/docker/daemon.json: EOF".to_string(),
+            ),
+        };
+        let found = remedy(&refuses);
+        assert!(
+            found.text.ends_with("daemon.json: EOF") && found.remedy.contains("reset-failed"),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn clients_by_tcp_are_told_that_they_miss_the_swarm() {
+        let listening = Listening {
+            tcp: vec!["tcp://0.0.0.0:2375".to_string()],
+            ..Listening::default()
+        };
+        let found = reached(&listening, false);
+        assert!(found[0].text.contains("tcp://0.0.0.0:2375") && found[0].remedy.contains("ssh://"));
+        assert!(reached(&Listening::default(), true).is_empty());
+    }
+
+    #[test]
+    fn a_kernel_without_memory_groups_is_told() {
+        let without = EngineInfo {
+            limits_memory: false,
+            ..info("28.0.1")
+        };
+        let found = judge(&without, false);
+        assert!(found.len() == 1 && found[0].id == "docker-memory", "{found:?}");
+    }
+}

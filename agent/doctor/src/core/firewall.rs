@@ -1,0 +1,387 @@
+//! Finds problems in a host's firewall, for example that ports between nodes are closed, or that containers lack outbound access or
+//! DNS. Also warns if `DOCKER-USER` rules no longer block published ports, or if the host uses both variants of iptables.
+
+use std::net::Ipv4Addr;
+
+use serde_json::Value;
+use skep_network::core::fixed::RESOLVER;
+use skep_network::core::links::HOST_NAME;
+use skep_orchestrator::finding::Finding;
+
+use super::opening::{self, Keeper};
+use super::packets::{Action, Fit, Packet, Table, dropped_by};
+use super::{iptables, nft};
+
+/// Docker's chain for the user's own rules.
+const DOCKER_USER: &str = "DOCKER-USER";
+const FIREWALLD: &str = "inet firewalld";
+/// What the agent does by itself.
+const TRUST: &str = "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
+
+pub struct Facts {
+    /// Why some of the rules are not among these facts.
+    pub unread: Vec<String>,
+    /// What `iptables-save` prints; also that of the other variant, if that has rules.
+    pub saved: Vec<String>,
+    /// What `nft --json list ruleset` prints.
+    pub ruleset: Value,
+    /// Interface towards the other nodes.
+    pub uplink: String,
+    /// Protocols and ports by which nodes reach this one.
+    pub ports: Vec<(&'static str, u16)>,
+    /// Addresses of the other nodes.
+    pub peers: Vec<Ipv4Addr>,
+    /// Docker has made its rules.
+    pub docker_runs: bool,
+    /// The agent looks after the network of a swarm here.
+    pub is_member: bool,
+    /// The swarm's published ports have limits of their own.
+    pub is_limited: bool,
+}
+
+pub fn judge(facts: &Facts) -> Vec<Finding> {
+    let findings = [
+        unread(facts),
+        closed_ports(facts),
+        forward(facts),
+        resolver(facts),
+        docker_user(facts),
+        variants(facts),
+    ];
+    findings.into_iter().flatten().collect()
+}
+
+/// Another version of a command may print something else.
+fn unread(facts: &Facts) -> Option<Finding> {
+    let text = format!(
+        "some rules of the firewall cannot be read, so nobody knows whether they close ports: {}",
+        facts.unread.join("; ")
+    );
+    let remedy = "run that command by hand, and see that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
+    (!facts.unread.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
+}
+
+/// The tables that the packet passes, by name. What `iptables-save` shows is not read a second time.
+fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
+    let saved = facts
+        .saved
+        .iter()
+        .filter_map(|saved| iptables::filter_table(saved, packet));
+    let mut tables: Vec<_> = saved.map(|table| ("iptables".to_string(), table)).collect();
+    let is_shown = !tables.is_empty();
+    let others = nft::tables(&facts.ruleset, packet);
+    tables.extend(
+        others
+            .into_iter()
+            .filter(|(name, _)| !is_shown || name != "ip filter"),
+    );
+    tables
+}
+
+fn closed_ports(facts: &Facts) -> Option<Finding> {
+    let mut closed = Vec::new();
+    let mut culprit = None;
+    for &(protocol, port) in &facts.ports {
+        let packet = Packet {
+            protocol,
+            port,
+            from: &facts.uplink,
+            to: None,
+        };
+        let mut dropped = tables(facts, &packet)
+            .into_iter()
+            .filter_map(|(name, table)| Some((dropped_by(&table, packet.hook())?, name, table)));
+        if let Some(by) = dropped.next() {
+            closed.push((protocol, port));
+            culprit.get_or_insert(by);
+        }
+    }
+    let (rule, name, table) = culprit?;
+    let names: Vec<String> = closed
+        .iter()
+        .map(|(protocol, port)| format!("{} {port}", protocol.to_uppercase()))
+        .collect();
+    let text = format!(
+        "the firewall closes {}, by which the nodes of a swarm reach each other: {rule}",
+        names.join(", ")
+    );
+    let has_ufw = facts.saved.iter().any(|saved| saved.contains(":ufw-user-input "));
+    let keeper = match name.as_str() {
+        FIREWALLD => Keeper::Firewalld(zone(&table)),
+        _ if has_ufw => Keeper::Ufw,
+        "iptables" => Keeper::Iptables,
+        table => Keeper::User(table),
+    };
+    Some(Finding {
+        ports: closed.iter().map(|(_, port)| *port).collect(),
+        ..Finding::error(
+            "firewall-ports",
+            text,
+            opening::command(&keeper, &facts.peers, &closed),
+        )
+    })
+}
+
+/// The zone of firewalld whose rules the packet meets that the table was read for.
+fn zone(table: &Table) -> &str {
+    let zones = table.get("filter_INPUT_ZONES");
+    let mut rules = zones.into_iter().flat_map(|chain| &chain.rules);
+    let zone = rules.find_map(|rule| match &rule.action {
+        Action::Goto(chain) if rule.fit == Fit::Yes => chain.strip_prefix("filter_IN_"),
+        _ => None,
+    });
+    zone.unwrap_or("public")
+}
+
+/// The table that drops a packet of a container, and its rule. Skep itself has iptables and firewalld let them pass, and looks after
+/// that, but not where dockerd keeps no chain `DOCKER-USER`, and in other tables.
+fn stopped(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
+    let is_ours = |name: &str, table: &Table| match name {
+        "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,
+        FIREWALLD => !facts.is_member,
+        _ => false,
+    };
+    let tables = tables(facts, packet);
+    let mut others = tables.into_iter().filter(|(name, table)| !is_ours(name, table));
+    others.find_map(|(name, table)| Some((name, dropped_by(&table, packet.hook())?)))
+}
+
+fn forward(facts: &Facts) -> Option<Finding> {
+    let packet = Packet {
+        protocol: "tcp",
+        port: 443,
+        from: HOST_NAME,
+        to: Some(&facts.uplink),
+    };
+    let (name, rule) = stopped(facts, &packet)?;
+    let text = format!("the firewall keeps containers on overlay networks from reaching the outside: {rule}");
+    let remedy = match name.as_str() {
+        "iptables" => {
+            "iptables -P FORWARD ACCEPT, or let Docker keep its rules (its option iptables)".to_string()
+        }
+        FIREWALLD => TRUST.to_string(),
+        table => format!(
+            "let them out by the rules of table {table}: iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
+        ),
+    };
+    Some(Finding::error("firewall-forward", text, remedy))
+}
+
+/// Containers ask their node.
+fn resolver(facts: &Facts) -> Option<Finding> {
+    let packet = Packet {
+        protocol: "udp",
+        port: 53,
+        from: HOST_NAME,
+        to: None,
+    };
+    let (name, rule) = stopped(facts, &packet)?;
+    let text = format!("the firewall keeps containers on overlay networks from their DNS: {rule}");
+    let remedy = match name.as_str() {
+        FIREWALLD => TRUST.to_string(),
+        table => format!(
+            "let them in by the rules of table {table} (often in /etc/nftables.conf): iifname \"skep*\" ip daddr {RESOLVER} accept"
+        ),
+    };
+    Some(Finding::error("firewall-dns", text, remedy))
+}
+
+/// Rules by which somebody closed published ports. Packets to Skep's published ports do not pass this chain.
+fn docker_user(facts: &Facts) -> Option<Finding> {
+    let closes = |saved: &str, rule: &str| {
+        let mut words = rule
+            .split(' ')
+            .skip_while(|word| *word != "-j" && *word != "-g")
+            .skip(1);
+        match words.next() {
+            Some("DROP" | "REJECT") => true,
+            Some(chain) => iptables::rules_of(saved, chain)
+                .iter()
+                .any(|rule| rule.contains("-j DROP") || rule.contains("-j REJECT")),
+            None => false,
+        }
+    };
+    let all = facts.saved.iter().flat_map(|saved| {
+        let rules = iptables::rules_of(saved, DOCKER_USER);
+        rules.into_iter().filter(move |rule| closes(saved, rule))
+    });
+    let rules: Vec<&str> = all.collect();
+    if rules.is_empty() || facts.is_limited {
+        return None;
+    }
+    let text = format!(
+        "rules in {DOCKER_USER} close published ports in Docker and Swarm, but not in Skep, so a database may be open now: {}",
+        rules.join("; ")
+    );
+    let remedy = "say who may connect to a service: docker service update --label-add skep.ingress.allow=10.0.0.0/8 SERVICE";
+    Some(Finding::warning("docker-user", text, remedy))
+}
+
+fn variants(facts: &Facts) -> Option<Finding> {
+    (facts.saved.len() > 1).then(|| {
+        Finding::warning(
+            "iptables-variants",
+            "there are rules of both variants of iptables, legacy and nft: packets must pass both, and each command shows only its own",
+            "choose one by update-alternatives --config iptables, and reboot",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn facts(saved: &str, ruleset: Value) -> Facts {
+        Facts {
+            unread: Vec::new(),
+            saved: vec![saved.to_string()],
+            ruleset,
+            uplink: "eth0".to_string(),
+            ports: vec![("tcp", 2377), ("udp", 4789), ("udp", 7946)],
+            peers: vec![Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)],
+            docker_runs: true,
+            is_member: true,
+            is_limited: false,
+        }
+    }
+
+    fn only(facts: &Facts) -> Finding {
+        let mut found = judge(facts);
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.remove(0)
+    }
+
+    const DOCKER: &str = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD DROP [0:0]\n:DOCKER-USER - [0:0]\n\
+                          -A FORWARD -j DOCKER-USER\n-A DOCKER-USER -i skep+ -m comment --comment skep -j ACCEPT\n\
+                          -A DOCKER-USER -j RETURN\nCOMMIT";
+
+    #[test]
+    fn the_command_fits_what_keeps_the_firewall() {
+        assert!(judge(&facts(DOCKER, json!({}))).is_empty());
+        let closed = DOCKER.replace(":INPUT ACCEPT", ":INPUT DROP");
+        let found = only(&facts(&closed, json!({})));
+        assert!(
+            found.text.contains("closes TCP 2377, UDP 4789, UDP 7946,"),
+            "{found:?}"
+        );
+        assert_eq!(
+            found.remedy,
+            "iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p tcp -m multiport --dports 2377 -j ACCEPT && \
+             iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p udp -m multiport --dports 4789,7946 -j ACCEPT"
+        );
+        let alone = Facts {
+            peers: Vec::new(),
+            ports: vec![("udp", 4789)],
+            ..facts(&closed, json!({}))
+        };
+        assert_eq!(
+            only(&alone).remedy,
+            "for the address of each other node: iptables -I INPUT -s ADDRESS -p udp -m multiport --dports 4789 -j ACCEPT"
+        );
+    }
+
+    /// What ufw 0.36.2 and firewalld 1.3.3 set up; both let in SSH.
+    #[test]
+    fn ufw_and_firewalld_are_told_to_open_the_ports() {
+        let ufw = only(&Facts {
+            docker_runs: false,
+            ..facts(include_str!("recorded/ufw.txt"), json!({}))
+        });
+        assert_eq!(
+            ufw.remedy,
+            "for node in 10.0.0.2 10.0.0.3; do ufw allow from $node to any port 2377 proto tcp && \
+             ufw allow from $node to any port 4789,7946 proto udp; done"
+        );
+        let firewalld = serde_json::from_str(include_str!("recorded/firewalld.json")).unwrap();
+        let found = judge(&Facts {
+            ports: vec![("udp", 4789)],
+            peers: vec![Ipv4Addr::new(10, 0, 0, 2)],
+            ..facts(DOCKER, firewalld)
+        });
+        let remedies: Vec<&str> = found.iter().map(|finding| finding.remedy.as_str()).collect();
+        let expected = [
+            "firewall-cmd --permanent --zone=public --add-rich-rule=\"rule family=ipv4 source address=10.0.0.2 port port=4789 protocol=udp accept\" && firewall-cmd --reload",
+            TRUST,
+            TRUST,
+        ];
+        assert_eq!(remedies, expected);
+        let closes = |found: Vec<Finding>| found.iter().any(|finding| finding.id == "firewall-ports");
+        let only_ssh = Facts {
+            ports: vec![("tcp", 22)],
+            ..facts(include_str!("recorded/ufw.txt"), json!({}))
+        };
+        assert!(!closes(judge(&only_ssh)));
+    }
+
+    #[test]
+    fn before_a_host_joins_a_swarm_firewalld_need_not_know_skeps_interfaces() {
+        let firewalld = serde_json::from_str(include_str!("recorded/firewalld.json")).unwrap();
+        let found = only(&Facts {
+            is_member: false,
+            ..facts(DOCKER, firewalld)
+        });
+        assert_eq!(found.id, "firewall-ports");
+    }
+
+    #[test]
+    fn a_table_of_the_users_must_let_containers_through() {
+        let chain = |hook: &str| {
+            let chain = json!({"family": "inet", "table": "filter", "name": hook, "type": "filter", "hook": hook, "policy": "drop"});
+            json!({"chain": chain})
+        };
+        let ruleset = json!({"nftables": [chain("input"), chain("forward")]});
+        let found = judge(&facts(DOCKER, ruleset));
+        let names: Vec<&str> = found.iter().map(|finding| finding.id.as_str()).collect();
+        assert_eq!(names, ["firewall-ports", "firewall-forward", "firewall-dns"]);
+        assert!(
+            found[2].remedy.contains("table inet filter")
+                && found[2]
+                    .remedy
+                    .ends_with("iifname \"skep*\" ip daddr 169.254.1.53 accept"),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn rules_that_cannot_be_read_are_no_end_of_the_check() {
+        let found = only(&Facts {
+            unread: vec!["iptables-save: table `filter' is incompatible".to_string()],
+            ..facts(DOCKER, json!({}))
+        });
+        assert_eq!(found.id, "firewall-unread");
+    }
+
+    #[test]
+    fn a_forward_policy_matters_where_docker_has_no_chain() {
+        let without = "*filter\n:FORWARD DROP [0:0]\nCOMMIT";
+        assert_eq!(only(&facts(without, json!({}))).id, "firewall-forward");
+        let stopped = Facts {
+            docker_runs: false,
+            ..facts(without, json!({}))
+        };
+        assert!(judge(&stopped).is_empty());
+    }
+
+    #[test]
+    fn rules_that_close_published_ports_are_named() {
+        let rule = "-i eth0 -p tcp -m tcp --dport 5432 -j DROP";
+        let saved = DOCKER.replace("COMMIT", &format!("-A DOCKER-USER {rule}\nCOMMIT"));
+        let found = only(&facts(&saved, json!({})));
+        assert!(
+            found.id == "docker-user" && found.text.ends_with(rule),
+            "{found:?}"
+        );
+        let by_chain = "-A DOCKER-USER -j mine\n-A mine -s 10.0.0.0/8 -j RETURN\n-A mine -j REJECT\nCOMMIT";
+        assert_eq!(
+            only(&facts(&DOCKER.replace("COMMIT", by_chain), json!({}))).id,
+            "docker-user"
+        );
+        let limited = Facts {
+            is_limited: true,
+            ..facts(&saved, json!({}))
+        };
+        assert!(judge(&limited).is_empty());
+    }
+}

@@ -1,0 +1,307 @@
+//! Finds problems with the host itself, and sets the thresholds for them. The system checks cover the kernel, the bpf file system,
+//! required commands, full or slow disks, the time service and certificate expiry. The network checks cover rejected firewall rules,
+//! full connection or neighbour tables, ports in use and packets that `rp_filter` drops.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use skep_host::core::disk_space::Room;
+use skep_orchestrator::finding::Finding;
+
+/// With less room than this, the next image may not fit.
+const LEAST_BYTES: u64 = 1 << 30;
+const LEAST_FILES: u64 = 10_000;
+/// Each change of the swarm waits for a few such writes.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// Percent of the table of connections or neighbours.
+const FULL: u64 = 80;
+/// A certificate is renewed after half to four fifths of its life. This part of it is left when something must be wrong.
+const LAST_PART: i64 = 10;
+
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// What the data plane lacks, in words.
+    pub kernel: Vec<String>,
+    /// Why no VXLAN device can be made.
+    pub vxlan: Option<String>,
+    pub has_bpffs: bool,
+    pub has_cgroup2: bool,
+    /// Commands that are missing, with the package that has them.
+    pub missing: Vec<(&'static str, &'static str)>,
+    /// Why `nft` does not take the rules that Skep writes.
+    pub refused_rules: Option<String>,
+    /// The folder with the modules of the running kernel is there.
+    pub has_modules: bool,
+    pub disks: Vec<(PathBuf, Room)>,
+    /// How long the quickest of a few small writes took, and where.
+    pub sync: Option<(PathBuf, Duration)>,
+    /// Used entries of the kernel's table of connections, and how many there can be.
+    pub connections: Option<(u64, u64)>,
+    /// The same for its tables of neighbours, by the name of the family in sysctl.
+    pub neighbours: Vec<(&'static str, u64, u64)>,
+    pub has_time_service: bool,
+    /// Needed by Skep, and taken by something else.
+    pub taken: Vec<(&'static str, u16)>,
+    /// Nodes whose packets the kernel drops, and the interface where they come in.
+    pub unreturned: Option<(String, Vec<Ipv4Addr>)>,
+    /// Unix seconds when the certificate was made and when it ends.
+    pub certificate: Option<(i64, i64)>,
+    /// Unix seconds.
+    pub now: i64,
+}
+
+pub fn judge(facts: &Facts) -> Vec<Finding> {
+    let mut found = kernel(facts);
+    found.extend(facts.missing.iter().map(|(command, package)| {
+        let text = format!("the command {command} is not installed, and Skep needs it");
+        Finding::error(
+            "commands",
+            text,
+            format!("install the package {package}, for example: apt install {package}"),
+        )
+    }));
+    found.extend(refused_rules(facts));
+    found.extend(facts.disks.iter().filter_map(|(path, room)| full(path, room)));
+    found.extend(resources(facts));
+    found.extend(network(facts));
+    found.extend(facts.certificate.and_then(|life| certificate(life, facts.now)));
+    found
+}
+
+fn kernel(facts: &Facts) -> Vec<Finding> {
+    let remedy = "run Linux 6.1 or later, and Skep as root with all capabilities";
+    let lacks = facts
+        .kernel
+        .iter()
+        .map(|lack| Finding::error("kernel", lack, remedy));
+    let mut found: Vec<Finding> = lacks.collect();
+    found.extend(facts.vxlan.as_ref().map(|error| {
+        let text = format!("the kernel makes no VXLAN devices, which carry overlay networks: {error}");
+        Finding::error("vxlan", text, "modprobe vxlan, or install a kernel that has it")
+    }));
+    if !facts.has_bpffs {
+        found.push(Finding::error(
+            "bpffs",
+            "no bpf file system is mounted on /sys/fs/bpf, so the network of this node does not come up",
+            "mount -t bpf bpf /sys/fs/bpf",
+        ));
+    }
+    if !facts.has_cgroup2 {
+        found.push(Finding::error(
+            "cgroup2",
+            "no cgroup2 file system is mounted, so this host does not reach published ports of the swarm",
+            "mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified",
+        ));
+    }
+    found
+}
+
+fn refused_rules(facts: &Facts) -> Option<Finding> {
+    let reason = facts.refused_rules.as_ref()?;
+    let text = format!(
+        "this host does not take Skep's firewall rules, so the network of this node does not come up: {reason}"
+    );
+    let remedy = match facts.has_modules {
+        true => {
+            "install a newer version of Skep, or an older one of nftables (nft --version says which is here)"
+        }
+        false => {
+            "reboot if the kernel was upgraded, because the modules of the running one are gone. Else install a newer version of Skep, or an \
+             older one of nftables"
+        }
+    };
+    Some(Finding::error("nft", text, remedy))
+}
+
+fn full(path: &std::path::Path, room: &Room) -> Option<Finding> {
+    let path = path.display();
+    let megabytes = |bytes: u64| bytes >> 20;
+    let lacks = |free: Option<u64>, least| free.filter(|free| *free < least);
+    let text = if room.is_read_only {
+        format!("the disk of {path} is read-only")
+    } else if let Some(free) = lacks(room.bytes, LEAST_BYTES) {
+        match megabytes(free) {
+            0 => format!("the disk of {path} is full"),
+            free => format!("the disk of {path} has only {free} MB left"),
+        }
+    } else {
+        let free = lacks(room.files, LEAST_FILES)?;
+        format!("the disk of {path} has room for only {free} more files (inodes)")
+    };
+    let remedy = if room.is_read_only {
+        format!("look for the reason in dmesg, then mount -o remount,rw the disk of {path}")
+    } else {
+        "docker system prune, or a larger disk".to_string()
+    };
+    Some(Finding::error("disk", text, remedy))
+}
+
+fn resources(facts: &Facts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if let Some((path, took)) = facts.sync.as_ref().filter(|(_, took)| *took >= SLOW_SYNC) {
+        let text = format!(
+            "the disk of {} takes {} ms for a small write, and each change of the swarm waits for several",
+            path.display(),
+            took.as_millis()
+        );
+        found.push(Finding::warning(
+            "disk-speed",
+            text,
+            "move that directory to a faster disk, such as an SSD",
+        ));
+    }
+    if let Some((used, limit)) = facts
+        .connections
+        .filter(|(used, limit)| used * 100 >= limit * FULL)
+    {
+        let text = format!(
+            "the kernel tracks {used} connections and can track {limit}: it drops new ones when the table is full"
+        );
+        let remedy = format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4);
+        found.push(Finding::warning("conntrack", text, remedy));
+    }
+    found.extend(facts.neighbours.iter().copied().filter_map(neighbours));
+    if !facts.has_time_service {
+        found.push(Finding::warning(
+            "time",
+            "nothing sets this host's clock, and nodes whose clocks differ refuse each other's certificates",
+            "timedatectl set-ntp true. If there is no such service: apt install systemd-timesyncd",
+        ));
+    }
+    found
+}
+
+/// The host and all its containers share the table, and each container has an entry for each address that it talks to.
+fn neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
+    let text = format!(
+        "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \
+         local network cannot be reached"
+    );
+    let setting = format!("net.{family}.neigh.default.gc_thresh");
+    let remedy = format!("sysctl -w {setting}2={} {setting}3={}", limit * 4, limit * 8);
+    (used * 100 >= limit * FULL).then(|| Finding::warning("neighbours", text, remedy))
+}
+
+fn network(facts: &Facts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (protocol, port) in &facts.taken {
+        let protocol_name = protocol.to_uppercase();
+        let text = format!("something else uses {protocol_name} {port}, which Skep needs");
+        let flag = if *protocol == "tcp" { "t" } else { "u" };
+        let remedy = format!(
+            "stop what uses it: ss -l{flag}np 'sport = :{port}' names the process; ip -d link show type vxlan shows devices"
+        );
+        found.push(Finding::error("ports-in-use", text, remedy));
+    }
+    if let Some((interface, nodes)) = &facts.unreturned {
+        let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        let text = format!(
+            "packets of {} are dropped on {interface}: the way back leads through another interface, and rp_filter is strict",
+            names.join(", ")
+        );
+        found.push(Finding::error(
+            "rp-filter",
+            text,
+            format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2"),
+        ));
+    }
+    found
+}
+
+fn certificate((issued, ends): (i64, i64), now: i64) -> Option<Finding> {
+    let left = ends - now;
+    let text = if left <= 0 {
+        format!(
+            "the certificate of this node ended {} ago, so no manager talks to it",
+            span(-left)
+        )
+    } else if left * LAST_PART < ends - issued {
+        format!(
+            "the certificate of this node ends in {} and was not renewed",
+            span(left)
+        )
+    } else {
+        return None;
+    };
+    let remedy = "set the clock if it is wrong, and see journalctl -u skep for why it is not renewed. If it has ended: docker swarm \
+                  leave --force, and join again";
+    Some(Finding::error("certificate", text, remedy))
+}
+
+fn span(seconds: i64) -> String {
+    match seconds / 3600 {
+        0 => format!("{} min", seconds / 60),
+        hours @ 1..48 => format!("{hours} h"),
+        hours => format!("{} days", hours / 24),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy() -> Facts {
+        Facts {
+            has_bpffs: true,
+            has_cgroup2: true,
+            has_time_service: true,
+            connections: Some((100, 262_144)),
+            sync: Some(("/var/lib/skep".into(), Duration::from_millis(9))),
+            certificate: Some((0, 90 * 86_400)),
+            now: 86_400,
+            ..Facts::default()
+        }
+    }
+
+    fn only(facts: &Facts) -> Finding {
+        let mut found = judge(facts);
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.remove(0)
+    }
+
+    #[test]
+    fn what_test_machines_cannot_lack_is_told() {
+        assert!(judge(&healthy()).is_empty());
+        let apart = Facts {
+            has_cgroup2: false,
+            ..healthy()
+        };
+        assert_eq!(only(&apart).id, "cgroup2");
+        let slow = Facts {
+            sync: Some(("/var/lib/skep".into(), Duration::from_millis(120))),
+            ..healthy()
+        };
+        assert_eq!(only(&slow).id, "disk-speed");
+        let crowded = Facts {
+            neighbours: vec![("ipv4", 100, 1024), ("ipv6", 1000, 1024)],
+            ..healthy()
+        };
+        assert!(
+            only(&crowded)
+                .remedy
+                .ends_with("net.ipv6.neigh.default.gc_thresh3=8192")
+        );
+        let bare = Facts {
+            vxlan: Some("Operation not supported".to_string()),
+            ..healthy()
+        };
+        assert_eq!(only(&bare).id, "vxlan");
+        let upgraded = Facts {
+            refused_rules: Some("Could not process rule: No such file or directory".to_string()),
+            ..healthy()
+        };
+        assert!(only(&upgraded).remedy.starts_with("reboot"));
+    }
+
+    #[test]
+    fn a_certificate_is_renewed_before_its_last_tenth() {
+        let at = |day: i64| Facts {
+            now: day * 86_400,
+            ..healthy()
+        };
+        assert!(judge(&at(80)).is_empty());
+        assert!(only(&at(82)).text.contains("ends in 8 days"));
+        assert!(only(&at(91)).text.contains("ended 24 h ago"));
+    }
+}

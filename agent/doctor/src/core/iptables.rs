@@ -1,0 +1,167 @@
+//! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and their actions.
+
+use skep_host::core::iptables::words;
+
+use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
+
+/// `None`: the text has no such table.
+pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
+    let mut lines = saved.lines().skip_while(|line| *line != "*filter");
+    lines.next()?;
+    let mut table = Table::new();
+    for line in lines.take_while(|line| *line != "COMMIT") {
+        if let Some(chain) = line.strip_prefix(':') {
+            let mut words = chain.split(' ');
+            let (name, policy) = (words.next()?, words.next()?);
+            let chain = Chain {
+                hook: (policy != "-").then(|| name.to_lowercase()),
+                drops_rest: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
+                rules: Vec::new(),
+            };
+            table.insert(name.to_string(), chain);
+        } else if let Some(rule) = line.strip_prefix("-A ") {
+            let (name, rule) = rule.split_once(' ').unwrap_or((rule, ""));
+            let rule = read(rule, line, packet);
+            table.entry(name.to_string()).or_default().rules.push(rule);
+        }
+    }
+    // A target that is no chain does something to the packet, and the next rule follows.
+    let chains: Vec<String> = table.keys().cloned().collect();
+    for rule in table.values_mut().flat_map(|chain| &mut chain.rules) {
+        if matches!(&rule.action, Action::Jump(target) if !chains.contains(target)) {
+            rule.action = Action::Nothing;
+        }
+    }
+    Some(table)
+}
+
+/// Rules of a chain, as `iptables-save` prints them, without `-A` and the chain's name.
+pub fn rules_of<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
+    let start = format!("-A {chain} ");
+    let rules = saved.lines().filter_map(|line| line.strip_prefix(&start));
+    rules.collect()
+}
+
+fn read(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
+    let words = words(rule);
+    let mut words = words.iter().map(String::as_str).peekable();
+    let (mut fit, mut action, mut is_inverted) = (Fit::Yes, Action::Nothing, false);
+    while let Some(word) = words.next() {
+        if word == "!" {
+            is_inverted = true;
+            continue;
+        }
+        if !word.starts_with('-') {
+            continue;
+        }
+        let value = words.peek().copied().unwrap_or_default();
+        match word {
+            // What follows is about the target.
+            "-j" | "-g" => {
+                action = match value {
+                    "ACCEPT" => Action::Accept,
+                    "DROP" | "REJECT" => Action::Drop,
+                    "RETURN" => Action::Return,
+                    chain if word == "-g" => Action::Goto(chain.to_string()),
+                    chain => Action::Jump(chain.to_string()),
+                };
+                break;
+            }
+            _ => fit = fit.min(fits(word, value, packet).unless(is_inverted)),
+        }
+        is_inverted = false;
+    }
+    Rule {
+        fit,
+        action,
+        text: format!("iptables {line}"),
+    }
+}
+
+fn fits(option: &str, value: &str, packet: &Packet<'_>) -> Fit {
+    match option {
+        "-m" | "--comment" => Fit::Yes,
+        "-p" => Fit::of(value == packet.protocol || value == "all"),
+        "--dport" | "--dports" => Fit::of(value.split(',').any(|range| has_port(range, packet.port))),
+        "-i" => fits_interface(value, packet.from),
+        "-o" => packet.to.map_or(Fit::No, |to| fits_interface(value, to)),
+        "--ctstate" | "--state" => Fit::of(value.split(',').any(|state| state == "NEW")),
+        "--dst-type" if packet.to.is_none() => Fit::of(value == "LOCAL"),
+        _ => Fit::Maybe,
+    }
+}
+
+fn has_port(range: &str, port: u16) -> bool {
+    let (first, last) = range.split_once(':').unwrap_or((range, range));
+    let number = |text: &str, default| {
+        if text.is_empty() {
+            Ok(default)
+        } else {
+            text.parse()
+        }
+    };
+    matches!((number(first, 0), number(last, u16::MAX)), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::packets::dropped_by;
+
+    /// As ufw 0.36.2 sets it up; it lets SSH in.
+    const UFW: &str = include_str!("recorded/ufw.txt");
+
+    fn dropped(saved: &str, protocol: &str, port: u16) -> Option<String> {
+        let packet = Packet {
+            protocol,
+            port,
+            from: "eth0",
+            to: None,
+        };
+        dropped_by(&filter_table(saved, &packet).unwrap(), "input")
+    }
+
+    #[test]
+    fn a_closed_firewall_is_closed_but_for_what_it_lets_in() {
+        assert_eq!(dropped(UFW, "tcp", 22), None);
+        assert_eq!(
+            dropped(UFW, "tcp", 2377).as_deref(),
+            Some("iptables -P INPUT DROP")
+        );
+        assert!(dropped(UFW, "udp", 22).is_some());
+        let opened = UFW.replace(
+            "-A ufw-user-input",
+            "-A ufw-user-input -p udp -m multiport --dports 4789,7940:7950 -j ACCEPT\n-A ufw-user-input",
+        );
+        assert_eq!(
+            (dropped(&opened, "udp", 4789), dropped(&opened, "udp", 7946)),
+            (None, None)
+        );
+        assert!(dropped(&opened, "udp", 7951).is_some());
+        // Perhaps the other nodes are there.
+        let from = "-A ufw-user-input -s 10.0.0.0/8 -j ACCEPT\n-A ufw-user-input";
+        assert_eq!(
+            dropped(&UFW.replace("-A ufw-user-input", from), "tcp", 2377),
+            None
+        );
+    }
+
+    #[test]
+    fn an_exclamation_mark_turns_a_match_round() {
+        let saved = "*filter\n:INPUT ACCEPT [0:0]\n-A INPUT ! -i lo -p tcp -m tcp --dport 2377 -j REJECT --reject-with x\nCOMMIT";
+        assert!(dropped(saved, "tcp", 2377).is_some_and(|rule| rule.contains("! -i lo")));
+        assert_eq!(dropped(&saved.replace("lo", "eth0"), "tcp", 2377), None);
+        assert!(
+            filter_table(
+                "*nat\nCOMMIT",
+                &Packet {
+                    protocol: "tcp",
+                    port: 1,
+                    from: "",
+                    to: None
+                }
+            )
+            .is_none()
+        );
+    }
+}

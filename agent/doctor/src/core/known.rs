@@ -1,0 +1,28 @@
+//! The data that the running agent sends to `skep doctor` (`GET /skep/findings`).
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use skep_orchestrator::finding::Finding;
+
+/// The facts that the running agent reports to the doctor.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Known {
+    pub findings: Vec<Finding>,
+    /// `None`: the node is in no swarm.
+    pub member: Option<Member>,
+}
+
+/// This node's place in the swarm's network.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub address: IpAddr,
+    pub is_manager: bool,
+    /// Empty in an IPv6 swarm.
+    pub peers: Vec<Ipv4Addr>,
+    pub data_path_port: u16,
+    /// UDP ports of WireGuard that are in use.
+    pub tunnel_ports: Vec<u16>,
+    /// Every published port says who may connect (`skep.ingress.allow`), and there is one.
+    pub is_limited: bool,
+}

@@ -1,0 +1,198 @@
+//! Parses the output of `nft --json list ruleset`, and finds the rules that match a given packet, with their actions.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
+
+/// By `family name`; only families that IPv4 packets pass.
+pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
+    let mut tables: BTreeMap<String, Table> = BTreeMap::new();
+    let objects = ruleset["nftables"].as_array().into_iter().flatten();
+    for object in objects {
+        let (chain, rule) = (&object["chain"], &object["rule"]);
+        if let Some((table, name)) = place(chain, "name") {
+            let drops = chain["policy"] == "drop";
+            let made = Chain {
+                hook: (chain["type"] == "filter").then(|| word(chain, "hook").to_string()),
+                drops_rest: drops.then(|| format!("the policy of chain {name} in nftables table {table}")),
+                rules: Vec::new(),
+            };
+            tables.entry(table).or_default().insert(name, made);
+        } else if let Some((table, name)) = place(rule, "chain") {
+            let text = format!("a rule of chain {name} in nftables table {table}");
+            let chain = tables.entry(table).or_default().entry(name).or_default();
+            chain.rules.extend(read(&rule["expr"], &text, packet));
+        }
+    }
+    tables
+}
+
+fn place(object: &Value, name: &str) -> Option<(String, String)> {
+    let family = object["family"].as_str()?;
+    let place = (
+        format!("{family} {}", word(object, "table")),
+        word(object, name).to_string(),
+    );
+    ["ip", "inet"].contains(&family).then_some(place)
+}
+
+fn word<'a>(object: &'a Value, key: &str) -> &'a str {
+    object[key].as_str().unwrap_or_default()
+}
+
+/// A map of verdicts is as good as a rule for each of its elements.
+fn read(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
+    let mut fit = Fit::Yes;
+    let rule = |fit, action| Rule {
+        fit,
+        action,
+        text: text.to_string(),
+    };
+    for statement in statements.as_array().into_iter().flatten() {
+        if let Some(action) = verdict(statement) {
+            return vec![rule(fit, action)];
+        }
+        if let Some(map) = statement.get("vmap") {
+            let elements = map["data"]["set"].as_array().into_iter().flatten();
+            let rules = elements.filter_map(|element| {
+                let fits = fits(&map["key"], &element[0], packet);
+                Some(rule(fit.min(fits), verdict(&element[1])?))
+            });
+            return rules.collect();
+        }
+        fit = fit.min(match statement.get("match") {
+            Some(test) => fits(&test["left"], &test["right"], packet).unless(test["op"] == "!="),
+            None if ["counter", "log", "comment"]
+                .iter()
+                .any(|kind| !statement[kind].is_null()) =>
+            {
+                Fit::Yes
+            }
+            None => Fit::Maybe,
+        });
+    }
+    Vec::new()
+}
+
+fn verdict(statement: &Value) -> Option<Action> {
+    let (kind, value) = statement.as_object()?.iter().next()?;
+    let target = || word(value, "target").to_string();
+    match kind.as_str() {
+        "accept" => Some(Action::Accept),
+        "drop" | "reject" => Some(Action::Drop),
+        "return" => Some(Action::Return),
+        "jump" => Some(Action::Jump(target())),
+        "goto" => Some(Action::Goto(target())),
+        _ => None,
+    }
+}
+
+fn fits(left: &Value, right: &Value, packet: &Packet<'_>) -> Fit {
+    if let Some(values) = right["set"].as_array().or(right.as_array()) {
+        let all = values.iter().map(|value| fits(left, value, packet));
+        return all.max().unwrap_or(Fit::No);
+    }
+    let protocol = left["payload"]["protocol"].as_str();
+    let interface = |name: Option<&str>| match (right.as_str(), name) {
+        (Some(pattern), Some(name)) => fits_interface(pattern, name),
+        _ => Fit::No,
+    };
+    match (
+        &left["meta"]["key"],
+        &left["ct"]["key"],
+        &left["payload"]["field"],
+    ) {
+        (Value::String(key), _, _) => match key.as_str() {
+            "iifname" | "iif" => interface(Some(packet.from)),
+            "oifname" | "oif" => interface(packet.to),
+            "l4proto" => Fit::of(right == packet.protocol),
+            "nfproto" => Fit::of(right == "ipv4"),
+            _ => Fit::Maybe,
+        },
+        (_, Value::String(key), _) if key == "state" => Fit::of(right == "new"),
+        // Nobody has led it elsewhere.
+        (_, Value::String(key), _) if key == "status" => Fit::No,
+        (_, _, Value::String(field)) if field == "dport" => {
+            Fit::of([Some(packet.protocol), Some("th")].contains(&protocol))
+                .min(fits_port(right, packet.port))
+        }
+        // Of another protocol, such as IPv6.
+        (_, _, Value::String(_))
+            if !["ether", "ip", "th", packet.protocol]
+                .map(Some)
+                .contains(&protocol) =>
+        {
+            Fit::No
+        }
+        _ => Fit::Maybe,
+    }
+}
+
+fn fits_port(right: &Value, port: u16) -> Fit {
+    let port = u64::from(port);
+    match (right.as_u64(), &right["range"]) {
+        (Some(number), _) => Fit::of(number == port),
+        (None, Value::Array(ends)) => match (
+            ends.first().and_then(Value::as_u64),
+            ends.get(1).and_then(Value::as_u64),
+        ) {
+            (Some(first), Some(last)) => Fit::of((first..=last).contains(&port)),
+            _ => Fit::Maybe,
+        },
+        // The name of a set.
+        _ => Fit::Maybe,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::packets::dropped_by;
+
+    /// What nft 1.0.6 prints of a table like that of many servers.
+    const RULESET: &str = r#"{"nftables": [
+        {"chain": {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "prio": 0, "policy": "drop"}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [{"vmap": {"key": {"ct": {"key": "state"}},
+            "data": {"set": [["invalid", {"drop": null}], ["established", {"accept": null}], ["related", {"accept": null}]]}}}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [
+            {"match": {"op": "==", "left": {"meta": {"key": "iifname"}}, "right": "lo"}}, {"accept": null}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [
+            {"match": {"op": "==", "left": {"meta": {"key": "iifname"}}, "right": "eth*"}},
+            {"match": {"op": "==", "left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": {"set": [22, {"range": [80, 90]}]}}},
+            {"accept": null}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [
+            {"match": {"op": "==", "left": {"payload": {"protocol": "ip", "field": "saddr"}}, "right": {"prefix": {"addr": "10.0.0.0", "len": 8}}}},
+            {"match": {"op": "==", "left": {"payload": {"protocol": "udp", "field": "dport"}}, "right": 4789}}, {"accept": null}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [
+            {"match": {"op": "==", "left": {"meta": {"key": "l4proto"}}, "right": {"set": ["icmp", "ipv6-icmp"]}}}, {"accept": null}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [
+            {"match": {"op": "in", "left": {"ct": {"key": "status"}}, "right": "dnat"}}, {"accept": null}]}},
+        {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [{"limit": {"rate": 5, "burst": 5, "per": "second"}},
+            {"counter": {"packets": 0, "bytes": 0}}, {"log": {"prefix": "x"}}, {"reject": {"type": "icmpx", "expr": "admin-prohibited"}}]}}
+    ]}"#;
+
+    #[test]
+    fn what_no_rule_lets_in_is_dropped() {
+        let ruleset: Value = serde_json::from_str(RULESET).unwrap();
+        let dropped = |protocol, port| {
+            let packet = Packet {
+                protocol,
+                port,
+                from: "eth0",
+                to: None,
+            };
+            dropped_by(&tables(&ruleset, &packet)["inet filter"], "input")
+        };
+        assert_eq!(dropped("tcp", 85), None);
+        // Perhaps the other nodes are there.
+        assert_eq!(dropped("udp", 4789), None);
+        for (protocol, port) in [("tcp", 2377), ("udp", 7946), ("udp", 85)] {
+            assert_eq!(
+                dropped(protocol, port).as_deref(),
+                Some("the policy of chain input in nftables table inet filter")
+            );
+        }
+    }
+}

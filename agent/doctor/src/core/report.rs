@@ -1,0 +1,119 @@
+//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come
+//! first, and a cause is listed before the faults that it causes.
+
+use skep_orchestrator::finding::{Finding, Severity};
+
+/// Faults that cause others, the first cause first.
+const CAUSES: [&str; 7] = [
+    "docker-swarm",
+    "disk",
+    "storage",
+    "docker",
+    "bpffs",
+    "nft",
+    "firewall-ports",
+];
+
+/// Sorts, and takes out what was found twice.
+pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
+    findings.retain(|finding| !ignored.contains(&finding.id));
+    let place = |id: &str| {
+        CAUSES
+            .iter()
+            .position(|cause| *cause == id)
+            .unwrap_or(CAUSES.len())
+    };
+    findings.sort_by(|a, b| {
+        let (a_place, b_place) = (place(&a.id), place(&b.id));
+        (b.severity, a_place, &a.id, &a.text).cmp(&(a.severity, b_place, &b.id, &b.text))
+    });
+    findings.dedup();
+    // Docker's own swarm uses the ports that Skep needs, and nobody should stop that swarm to free them.
+    if findings.iter().any(|finding| finding.id == "docker-swarm") {
+        findings.retain(|finding| finding.id != "ports-in-use");
+    }
+    // The firewall's rule is the reason why packets of other nodes do not come.
+    let rules = findings.iter().filter(|finding| finding.id == "firewall-ports");
+    let closed: Vec<u16> = rules.flat_map(|finding| finding.ports.clone()).collect();
+    let is_explained = |finding: &Finding| {
+        finding.id != "firewall-ports"
+            && !finding.ports.is_empty()
+            && finding.ports.iter().all(|port| closed.contains(port))
+    };
+    findings.retain(|finding| !is_explained(finding));
+    findings
+}
+
+pub fn text(findings: &[Finding]) -> String {
+    let mut text = String::new();
+    for finding in findings {
+        let severity = finding.severity.word();
+        text.push_str(&format!("{severity} {}: {}\n", finding.id, finding.text));
+        if !finding.remedy.is_empty() {
+            text.push_str(&format!("    fix: {}\n", finding.remedy));
+        }
+    }
+    text
+}
+
+pub fn outcome(findings: &[Finding]) -> String {
+    let count = |severity| {
+        findings
+            .iter()
+            .filter(|finding| finding.severity == severity)
+            .count()
+    };
+    match (count(Severity::Error), count(Severity::Warning)) {
+        (0, 0) => "nothing is wrong".to_string(),
+        (errors, warnings) => format!("errors: {errors}, warnings: {warnings}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_comes_first_and_once() {
+        let slow = Finding::warning("disk-speed", "slow", "buy another");
+        let down = Finding::error("network", "down", "");
+        let found = vec![slow.clone(), down.clone(), slow.clone()];
+        let shown = ordered(found.clone(), &[]);
+        assert_eq!(
+            text(&shown),
+            "error network: down\nwarning disk-speed: slow\n    fix: buy another\n"
+        );
+        assert_eq!(outcome(&shown), "errors: 1, warnings: 1");
+        assert_eq!(ordered(found, &["network".to_string()]), [slow]);
+        assert_eq!(outcome(&[]), "nothing is wrong");
+    }
+
+    #[test]
+    fn a_cause_comes_before_what_follows_from_it() {
+        let ids = ["agent", "disk", "network", "docker-swarm", "ports-in-use"];
+        let found = ids.map(|id| Finding::error(id, id, "")).to_vec();
+        let shown: Vec<String> = ordered(found, &[])
+            .into_iter()
+            .map(|finding| finding.id)
+            .collect();
+        assert_eq!(shown, ["docker-swarm", "disk", "agent", "network"]);
+    }
+
+    #[test]
+    fn a_closed_port_is_told_once() {
+        let on = |id, ports: &[u16]| Finding {
+            ports: ports.to_vec(),
+            ..Finding::error(id, id, "")
+        };
+        let found = vec![
+            on("peer-vxlan", &[4789]),
+            on("peer-probes", &[7946]),
+            on("firewall-ports", &[2377, 4789]),
+        ];
+        let shown: Vec<String> = ordered(found, &[])
+            .into_iter()
+            .map(|finding| finding.id)
+            .collect();
+        assert_eq!(shown, ["firewall-ports", "peer-probes"]);
+    }
+}

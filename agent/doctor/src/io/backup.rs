@@ -1,0 +1,61 @@
+//! Asks systemd whether the last nightly backup (`skep-backup.timer`) failed.
+
+use std::time::Duration;
+
+use skep_host::io::systemd::property;
+use skep_orchestrator::finding::Finding;
+use tokio::time::timeout;
+
+const UNIT: &str = "skep-backup.service";
+/// How long `skep status` waits for systemd.
+const ANSWER: Duration = Duration::from_secs(2);
+
+/// `None` also where systemd does not run or does not answer.
+pub async fn failure() -> Option<Finding> {
+    sd_notify::booted().ok().filter(|is_booted| *is_booted)?;
+    judge(property(UNIT, "ActiveState")).await
+}
+
+/// `answer` gives the `ActiveState` of the unit.
+async fn judge(answer: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
+    let asked = timeout(ANSWER, answer).await;
+    let state = asked.unwrap_or_else(|late| Err(late.into()));
+    let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
+    let text = "the last nightly backup on this node failed";
+    let remedy = "journalctl -u skep-backup says why; then systemctl start skep-backup";
+    (state.ok()? == "failed").then(|| Finding::warning("backup", text, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::path::Path;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_failed_backup_is_a_finding() {
+        let in_state = |state: &str| judge(ready(Ok(state.to_string())));
+        assert_eq!(in_state("failed").await.unwrap().id, "backup");
+        for state in ["inactive", "activating", ""] {
+            assert_eq!(in_state(state).await, None, "{state}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_systemd_that_fails_or_hangs_gives_no_finding() {
+        assert_eq!(judge(ready(Err(anyhow::anyhow!("no systemctl")))).await, None);
+        assert_eq!(timeout(2 * ANSWER, judge(pending())).await, Ok(None));
+    }
+
+    /// systemd.service(5): `ExecStart=-...` hides a failure, and a unit with `Restart=` leaves the state `failed` by itself.
+    #[test]
+    fn the_packaged_unit_stays_failed() {
+        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging");
+        let unit = std::fs::read_to_string(packaging.join(UNIT)).unwrap();
+        assert!(
+            unit.contains("\nExecStart=/") && !unit.contains("\nRestart="),
+            "{unit}"
+        );
+    }
+}

@@ -1,0 +1,270 @@
+//! Gathers facts about the host for `skep doctor`. They cover kernel features, mounts, disk space and write speed, the time service
+//! and the node's certificate. Network facts cover tracked connections, neighbours, ports in use and routes to other nodes.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use rtnetlink::LinkVxlan;
+use skep_host::core::address::DEFAULT_PORT;
+use skep_host::core::disk_space::Room;
+use skep_host::io::system;
+use skep_manager::{Clock, Identity};
+use skep_network::core::fixed::VXLAN_PORT;
+use skep_network::io::links::Links;
+use skep_network::io::{namespace, nft, sysctl};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::core::host::Facts;
+use crate::core::known::Known;
+
+const BPFFS: &str = "/sys/fs/bpf";
+/// Commands that the agent runs, and the packages that have them.
+const COMMANDS: [(&str, &str); 3] = [
+    ("nft", "nftables"),
+    ("iptables", "iptables"),
+    ("nsenter", "util-linux"),
+];
+/// Programs that set the clock, as the kernel names their processes: at most 15 characters.
+const TIME_SERVICES: [&str; 9] = [
+    "chronyd",
+    "ntpd",
+    "ntp-daemon",
+    "openntpd",
+    "systemd-timesyn",
+    "ptp4l",
+    "phc2sys",
+    "VBoxService",
+    "vmtoolsd",
+];
+/// The quickest of some writes counts: any one of them may have waited for somebody else's.
+const WRITES: usize = 5;
+
+/// `data_root`: Docker's directory, if it answers. `known`: what the agent says, if it runs.
+///
+/// # Errors
+/// When something that every Linux host has cannot be read.
+pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> anyhow::Result<Facts> {
+    let directories: Vec<PathBuf> = [Some(state_dir), data_root]
+        .into_iter()
+        .flatten()
+        .map(there)
+        .collect();
+    let written = directories.first().cloned();
+    let sync =
+        tokio::task::spawn_blocking(move || written.map(|directory| sync_time(&directory)).transpose());
+    let names = Identity::stored_names(state_dir);
+    // A certificate that cannot be read is the agent's to tell.
+    let names = names.ok().flatten();
+    Ok(Facts {
+        kernel: skep_ebpf_loader::check_kernel().err().unwrap_or_default(),
+        vxlan: make_vxlan().await.err().map(|error| format!("{error:#}")),
+        has_bpffs: statfs(BPFFS).is_ok_and(|found| found.filesystem_type() == BPF_FS_MAGIC),
+        has_cgroup2: skep_ebpf_loader::has_cgroup_root(),
+        missing: COMMANDS
+            .into_iter()
+            .filter(|(command, _)| !system::has_command(command))
+            .collect(),
+        refused_rules: refused_rules().await,
+        has_modules: has_modules(),
+        disks: disks(&directories)?,
+        sync: sync.await.context("try the disk")??,
+        connections: connections(),
+        neighbours: [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")]
+            .into_iter()
+            .filter_map(neighbours)
+            .collect(),
+        has_time_service: has_time_service()?,
+        // Those of a member are taken by Skep.
+        taken: if names.is_none() { taken() } else { Vec::new() },
+        unreturned: unreturned(known).await?,
+        certificate: names.map(|names| (names.issued, names.not_after)),
+        now: Clock::default().now_s(),
+    })
+}
+
+/// Without `nft`, the missing command is the fault.
+async fn refused_rules() -> Option<String> {
+    if !system::has_command("nft") {
+        return None;
+    }
+    nft::check().await.err().map(|error| error.to_string())
+}
+
+fn has_modules() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    Path::new("/lib/modules").join(release.trim()).is_dir()
+}
+
+/// Tries whether the kernel makes a VXLAN device, in a network namespace that ends at once.
+async fn make_vxlan() -> anyhow::Result<()> {
+    let (connection, handle, _) = namespace::in_new(rtnetlink::new_connection)??;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let device = LinkVxlan::new("doctor", 1).port(VXLAN_PORT).build();
+    handle.link().add(device).execute().await?;
+    Ok(())
+}
+
+/// The directory, or the closest one above it that is there.
+fn there(directory: &Path) -> PathBuf {
+    let mut above = directory.ancestors();
+    above
+        .find(|path| path.is_dir())
+        .unwrap_or(Path::new("/"))
+        .to_path_buf()
+}
+
+/// One for each file system.
+fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Room)>> {
+    let (mut disks, mut devices) = (Vec::new(), Vec::new());
+    for directory in directories {
+        let device = fs::metadata(directory)
+            .with_context(|| directory.display().to_string())?
+            .dev();
+        if !devices.contains(&device) {
+            devices.push(device);
+            let room = system::room(directory).with_context(|| directory.display().to_string())?;
+            disks.push((directory.clone(), room));
+        }
+    }
+    Ok(disks)
+}
+
+/// Blocking. A disk that cannot be written to is told by its [`disks`].
+fn sync_time(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
+    let path = directory.join(format!(".doctor-{}", std::process::id()));
+    let Ok(mut file) = File::create(&path) else {
+        return Ok((directory.to_path_buf(), Duration::ZERO));
+    };
+    let mut write = || {
+        let began = Instant::now();
+        file.write_all(&[0; 4096])?;
+        file.sync_data()?;
+        Ok(began.elapsed())
+    };
+    let times: std::io::Result<Vec<Duration>> = (0..WRITES).map(|_| write()).collect();
+    fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
+    // As above: it is full.
+    let quickest = times.ok().and_then(|times| times.into_iter().min());
+    Ok((directory.to_path_buf(), quickest.unwrap_or_default()))
+}
+
+/// `None`: the kernel tracks none yet.
+fn connections() -> Option<(u64, u64)> {
+    let read = |name| {
+        let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
+        text.trim().parse().ok()
+    };
+    Some((read("count")?, read("max")?))
+}
+
+/// Entries and limit of a table of neighbours. Only the host's first network namespace has these files.
+fn neighbours((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
+    let counts = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
+    let entries = counts.lines().nth(1)?.split_whitespace().next()?;
+    let limit = fs::read_to_string(format!("/proc/sys/net/{family}/neigh/default/gc_thresh3")).ok()?;
+    Some((
+        family,
+        u64::from_str_radix(entries, 16).ok()?,
+        limit.trim().parse().ok()?,
+    ))
+}
+
+fn has_time_service() -> anyhow::Result<bool> {
+    let processes = fs::read_dir("/proc").context("read /proc")?;
+    // Some end meanwhile.
+    let mut names = processes
+        .flatten()
+        .flat_map(|process| fs::read_to_string(process.path().join("comm")));
+    Ok(names.any(|name| TIME_SERVICES.contains(&name.trim())))
+}
+
+/// Ports that Skep needs and something else has.
+fn taken() -> Vec<(&'static str, u16)> {
+    let is_taken = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
+    let all = Ipv4Addr::UNSPECIFIED;
+    let tcp = TcpListener::bind((all, DEFAULT_PORT)).err();
+    let mut taken: Vec<_> = tcp
+        .filter(is_taken)
+        .map(|_| ("tcp", DEFAULT_PORT))
+        .into_iter()
+        .collect();
+    for port in [skep_failover::DEFAULT_PORT, VXLAN_PORT] {
+        let udp = UdpSocket::bind((all, port)).err();
+        taken.extend(udp.filter(is_taken).map(|_| ("udp", port)));
+    }
+    taken
+}
+
+/// Nodes to which the kernel sends by another interface than the one they reach this node by, if it drops packets for that.
+async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
+    let Some(member) = &known.member else {
+        return Ok(None);
+    };
+    let links = Links::open()?;
+    let snapshot = links.snapshot().await?;
+    let Some(underlay) = snapshot.by_address(member.address) else {
+        // The agent says that.
+        return Ok(None);
+    };
+    if !sysctl::is_strict(&underlay.name)? {
+        return Ok(None);
+    }
+    let mut others = Vec::new();
+    for &peer in &member.peers {
+        if links
+            .way_to(peer)
+            .await?
+            .is_some_and(|interface| interface != underlay.index)
+        {
+            others.push(peer);
+        }
+    }
+    Ok((!others.is_empty()).then(|| (underlay.name.clone(), others)))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_manager::{Authority, KeyRequest, NODE_LIFE, make_request};
+    use skep_model::{Moment, Subject};
+
+    use super::*;
+    use crate::core::host::judge;
+
+    #[tokio::test]
+    async fn a_certificate_that_has_ended_is_found_on_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::make().unwrap();
+        let (key_pem, request) = make_request().unwrap();
+        let subject = Subject {
+            node_id: "n1".into(),
+            cluster_id: "c1".into(),
+            raft_id: 0,
+            since: Moment::default(),
+        };
+        let request = KeyRequest::read(&request).unwrap();
+        let long_ago = Clock::default().now_s() - 100 * 86_400;
+        let cert_pem = authority.sign(&request, &subject, long_ago, NODE_LIFE).unwrap();
+        let identity = Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).unwrap();
+        identity.store(dir.path(), None).unwrap();
+        let names = Identity::stored_names(dir.path()).unwrap().unwrap();
+        let facts = Facts {
+            certificate: Some((names.issued, names.not_after)),
+            now: Clock::default().now_s(),
+            ..Facts::default()
+        };
+        let found = judge(&facts);
+        assert!(
+            found
+                .iter()
+                .any(|finding| finding.text.contains("ended 10 days ago")),
+            "{found:?}"
+        );
+    }
+}

@@ -1,0 +1,208 @@
+//! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the command's options and exit
+//! codes, and the ports that must be open. Sets the delay before progress is shown. `doctor/core/` defines the faults, and
+//! `daemon/findings.rs` adds the faults that the running agent has found. `docs/troubleshooting.md` explains each finding.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde_json::json;
+use skep_client::ask;
+use skep_client::output::Format;
+use skep_docker::engine::{Engine, EngineInfo};
+use skep_host::causes::chain;
+use skep_host::core::address::DEFAULT_PORT;
+use skep_host::docker_socket;
+use skep_host::io::system;
+use skep_host::{say, say_error};
+use skep_network::core::fixed::VXLAN_PORT;
+use skep_network::io::links::Links;
+use skep_orchestrator::finding::{Finding, Severity};
+use tokio::time::timeout;
+
+pub mod core;
+pub mod io;
+
+pub use self::core::known::{Known, Member};
+use self::core::{engine, firewall, host, report};
+
+/// Who waits longer is told what for.
+const SILENCE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// Check a host before Skep is installed or joins a swarm
+    #[arg(long)]
+    pub pre: bool,
+    /// Leave out what a check finds, by its name; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub ignore: Vec<String>,
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+    #[arg(long, env = "SKEP_STATE_DIR", default_value = "/var/lib/skep", hide = true)]
+    pub state_dir: PathBuf,
+    #[arg(long, env = "SKEP_DOCKER_SOCKET", hide = true)]
+    pub docker_socket: Option<PathBuf>,
+}
+
+/// Prints what is wrong. As with `linkerd check`, warnings alone are no failure of the command.
+///
+/// # Errors
+/// When it found an error, or could not look.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
+    }
+    let found = report::ordered(examine(options).await?, &options.ignore);
+    let has_errors = found.iter().any(|finding| finding.severity == Severity::Error);
+    match options.output {
+        Format::Json => {
+            let answer = json!({"success": !has_errors, "findings": found});
+            say!("{}", serde_json::to_string_pretty(&answer)?);
+        }
+        Format::Table if found.is_empty() => {}
+        Format::Table => say!("{}", report::text(&found).trim_end_matches('\n')),
+    }
+    match (report::outcome(&found), options.output) {
+        (outcome, _) if has_errors => bail!(outcome),
+        (outcome, Format::Table) => say!("{outcome}"),
+        (_, Format::Json) => {}
+    }
+    Ok(())
+}
+
+async fn examine(options: &Options) -> anyhow::Result<Vec<Finding>> {
+    let engine = Engine::new(docker_socket::of_engine(options.docker_socket.as_deref()));
+    let (known, info) = tokio::join!(
+        told("the agent", known(options.pre)),
+        told("the Docker Engine", engine.info())
+    );
+    let (known, mut found) = known?;
+    found.extend(match &info {
+        Ok(info) => engine::judge(info, options.pre),
+        Err(error) => vec![engine::silent(
+            &chain(error),
+            &io::engine::silence(engine.socket()).await?,
+        )],
+    });
+    if info.is_ok() {
+        found.extend(engine::reached(
+            &io::engine::listening().await?,
+            known.member.is_none(),
+        ));
+    }
+    let info = info.ok();
+    let data_root = info.as_ref().map(|info| info.data_root.as_path());
+    let (host, rules) = tokio::join!(
+        told(
+            "kernel and disks",
+            io::host::look(&options.state_dir, data_root, &known)
+        ),
+        told("the firewall", rules(&known, info.as_ref()))
+    );
+    found.extend(host::judge(&host?));
+    found.extend(firewall::judge(&rules?));
+    found.extend(known.findings);
+    Ok(found)
+}
+
+/// Before Skep is installed, nobody expects the agent to run.
+async fn known(is_before: bool) -> anyhow::Result<(Known, Vec<Finding>)> {
+    if is_before {
+        return Ok((Known::default(), Vec::new()));
+    }
+    match ask("findings").await {
+        Ok(answer) => Ok((
+            serde_json::from_value(answer).context("read the agent's answer")?,
+            Vec::new(),
+        )),
+        Err(error) => {
+            let text =
+                format!("the agent does not answer, so nothing looks after this node's tasks: {error:#}");
+            let finding = Finding::error(
+                "agent",
+                text,
+                "systemctl restart skep; the reason is in journalctl -u skep",
+            );
+            Ok((Known::default(), vec![finding]))
+        }
+    }
+}
+
+async fn rules(known: &Known, info: Option<&EngineInfo>) -> anyhow::Result<firewall::Facts> {
+    let (saved, ruleset) = (
+        skep_host::io::firewall::saved().await,
+        skep_host::io::firewall::ruleset().await,
+    );
+    let unread = [saved.as_ref().err(), ruleset.as_ref().err()];
+    Ok(firewall::Facts {
+        unread: unread
+            .into_iter()
+            .flatten()
+            .map(|error| format!("{error:#}"))
+            .collect(),
+        saved: saved.unwrap_or_default(),
+        ruleset: ruleset.unwrap_or_default(),
+        uplink: uplink(known).await?,
+        ports: ports(known.member.as_ref()),
+        peers: known
+            .member
+            .as_ref()
+            .map(|member| member.peers.clone())
+            .unwrap_or_default(),
+        docker_runs: info.is_some(),
+        is_member: known.member.is_some(),
+        is_limited: known.member.as_ref().is_some_and(|member| member.is_limited),
+    })
+}
+
+/// The interface with this node's address, or else that of the default route.
+async fn uplink(known: &Known) -> anyhow::Result<String> {
+    let address = match &known.member {
+        Some(member) => member.address,
+        // An address of documentation: nothing is sent.
+        None => match system::address_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
+            Ok(address) => address,
+            Err(_) => return Ok(String::new()),
+        },
+    };
+    let snapshot = Links::open()?.snapshot().await?;
+    Ok(snapshot
+        .by_address(address)
+        .map(|link| link.name.clone())
+        .unwrap_or_default())
+}
+
+/// A host that is in no swarm may become a manager.
+fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
+    let mut ports = Vec::new();
+    // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.
+    if member.is_some_and(|member| member.address.is_ipv6()) {
+        return ports;
+    }
+    if member.is_none_or(|member| member.is_manager) {
+        ports.push(("tcp", DEFAULT_PORT));
+    }
+    ports.push(("udp", skep_failover::DEFAULT_PORT));
+    ports.push(("udp", member.map_or(VXLAN_PORT, |member| member.data_path_port)));
+    let tunnel = member.into_iter().flat_map(|member| &member.tunnel_ports);
+    ports.extend(tunnel.map(|port| ("udp", *port)));
+    ports
+}
+
+/// Says on standard error what takes long.
+async fn told<T>(what: &str, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    match timeout(SILENCE, &mut work).await {
+        Ok(done) => done,
+        Err(_) => {
+            say_error!("still looking at {what}");
+            work.await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

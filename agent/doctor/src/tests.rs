@@ -1,0 +1,68 @@
+//! Tests that `docs/troubleshooting.md` explains exactly the findings that the agent, `skep doctor` and the fault rules can report.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// In a table of the page, the first column holds the name.
+fn explained(page: &str) -> BTreeSet<String> {
+    let rows = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    rows.map(|(name, _)| name.to_string()).collect()
+}
+
+/// Names in the source: what stands first in `Finding::error(...)`, `Finding::warning(...)` or a row of `Part::advice`, or behind `id:`.
+fn names(source: &str) -> BTreeSet<String> {
+    let source = source.split("#[cfg(test)]").next().unwrap_or_default();
+    let is_name = |text: &&str| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+    };
+    let starts = ["error(", "warning(", "id:", "=> Some(("].into_iter();
+    let found = starts.flat_map(|start| source.split(start).skip(1));
+    let quoted = found.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
+    // Those of `network/core/reach/words.rs`.
+    let between_hosts = source
+        .split('"')
+        .filter(|word| word.starts_with("peer-") && word.len() > "peer-".len());
+    quoted
+        .filter(is_name)
+        .chain(between_hosts)
+        .map(String::from)
+        .collect()
+}
+
+fn all_names(folder: &Path, found: &mut BTreeSet<String>) {
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            all_names(&path, found);
+        } else if !path.ends_with("tests.rs") {
+            let source = std::fs::read_to_string(&path).unwrap();
+            if source.contains("Finding::") || source.contains("Problem::warning") {
+                found.extend(names(&source));
+            }
+        }
+    }
+}
+
+#[test]
+fn the_page_explains_every_finding() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut found = BTreeSet::new();
+    for member in std::fs::read_dir(root.join("agent")).unwrap() {
+        all_names(&member.unwrap().path().join("src"), &mut found);
+    }
+    for rules in [
+        "control/orchestrator/src/faults.rs",
+        "control/orchestrator/src/faults/replication.rs",
+        "control/orchestrator/src/faults/volumes.rs",
+    ] {
+        found.extend(names(&std::fs::read_to_string(root.join(rules)).unwrap()));
+    }
+    assert!(found.contains("bpffs") && found.contains("network"), "{found:?}");
+    let page = std::fs::read_to_string(root.join("docs/troubleshooting.md")).unwrap();
+    assert_eq!(explained(&page), found);
+}

@@ -1,0 +1,51 @@
+//! Formats an error for users: with its causes, on one line, and without the wrapper messages of libraries.
+
+use bollard::errors::Error as BollardError;
+
+/// An error with its causes on one line.
+pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+    skep_common::chain_without(error, is_shell)
+}
+
+/// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is informative.
+fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.is::<BollardError>()
+        || error.is::<Box<BollardError>>()
+        || error.is::<hyper_util::client::legacy::Error>()
+        || error.is::<hyper::Error>()
+        || error.is::<instant_acme::Error>()
+        || error.is::<Box<instant_acme::Error>>()
+}
+
+/// Hides passwords in an error message. Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in
+/// many places, the live page among them.
+pub fn without_passwords(message: &str) -> String {
+    let Some((before, options)) = message.split_once(", data: ") else {
+        return message.to_string();
+    };
+    let (options, reason) = options.split_at(options.rfind(": ").unwrap_or(options.len()));
+    let options = options.split(',').map(|option| match option.split_once('=') {
+        Some((name @ ("password" | "password2" | "pass" | "secret"), _)) => format!("{name}=********"),
+        _ => option.to_string(),
+    });
+    format!(
+        "{before}, data: {}{reason}",
+        options.collect::<Vec<_>>().join(",")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_mount_does_not_show_its_password() {
+        let failed = |password| {
+            format!(
+                "failed to mount local volume: mount //nas/a:/b, data: username=me,password={password}: permission denied"
+            )
+        };
+        assert_eq!(without_passwords(&failed("hunter2")), failed("********"));
+        assert_eq!(without_passwords("no such image: a"), "no such image: a");
+    }
+}

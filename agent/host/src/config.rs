@@ -1,0 +1,214 @@
+//! Reads `/etc/skep/skep.toml`, or the file that `SKEP_CONFIG` names, and rejects unknown keys and wrong values. The keys are the long
+//! options of `skep agent`. A command-line option overrides the environment, and the environment overrides the file.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command};
+use toml::de::{DeTable, DeValue};
+
+use crate::docker_socket;
+use crate::options::Options;
+use crate::setting::{Setting, Source};
+
+const PATH: &str = "/etc/skep/skep.toml";
+/// The commands that run for long, and what removes all that the first of them made.
+const CONFIGURED: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
+
+/// The settings in the configuration file. They are valid.
+#[derive(Debug, Default)]
+pub struct File {
+    entries: Vec<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: String,
+    value: String,
+    /// File and line.
+    place: String,
+}
+
+/// Where the file is, or would be.
+pub fn path() -> PathBuf {
+    std::env::var_os("SKEP_CONFIG").map_or(PathBuf::from(PATH), PathBuf::from)
+}
+
+impl File {
+    /// A host without the file uses the defaults.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or something in it is wrong. Names every mistake with its line.
+    pub fn read() -> anyhow::Result<File> {
+        let named = std::env::var_os("SKEP_CONFIG").map(PathBuf::from);
+        let path = named.as_deref().unwrap_or(Path::new(PATH));
+        match std::fs::read_to_string(path) {
+            Ok(text) => File::parse(path, &text),
+            Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(File::default()),
+            Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        }
+    }
+
+    fn parse(path: &Path, text: &str) -> anyhow::Result<File> {
+        let place = |span: Range<usize>| {
+            let before = text.get(..span.start).unwrap_or(text);
+            format!("{}, line {}", path.display(), before.matches('\n').count() + 1)
+        };
+        let table = match DeTable::parse(text) {
+            Ok(table) => table.into_inner(),
+            Err(error) => bail!("{}: {}", place(error.span().unwrap_or_default()), error.message()),
+        };
+        let mut pairs: Vec<_> = table.into_iter().collect();
+        pairs.sort_by_key(|(key, _)| key.span().start);
+        let (mut entries, mut mistakes) = (Vec::new(), Vec::new());
+        for (key, value) in pairs {
+            let place = place(key.span());
+            let key = key.into_inner().into_owned();
+            match value_of(&key, value.get_ref()) {
+                Ok(value) => entries.push(Entry { key, value, place }),
+                Err(mistake) => mistakes.push(format!("{place}: {mistake}")),
+            }
+        }
+        if !mistakes.is_empty() {
+            bail!(mistakes.join("\n"));
+        }
+        Ok(File { entries })
+    }
+
+    fn find(&self, key: Option<&str>) -> Option<&Entry> {
+        self.entries.iter().find(|entry| Some(entry.key.as_str()) == key)
+    }
+
+    /// The command line with the values of this file as defaults.
+    pub fn defaults_of(&self, command: Command) -> Command {
+        let default = |argument: Arg| match self.find(argument.get_long()) {
+            // The command line lives as long as the process.
+            Some(entry) => argument.default_value(&*entry.value.clone().leak()),
+            None => argument,
+        };
+        command.mut_subcommands(|command| {
+            if CONFIGURED.contains(&command.get_name()) {
+                command.mut_args(default)
+            } else {
+                command
+            }
+        })
+    }
+
+    /// Every setting of an agent that was started with these arguments. Options that help does not show are there only if
+    /// somebody set them.
+    pub fn settings(&self, agent: &ArgMatches) -> Vec<Setting> {
+        let command = agent_command();
+        let shown = |argument: &&Arg| {
+            let is_default = self.find(argument.get_long()).is_none()
+                && agent.value_source(argument.get_id().as_str()) == Some(ValueSource::DefaultValue);
+            !(argument.is_hide_set() && is_default)
+        };
+        let arguments = command.get_arguments().filter(shown);
+        arguments
+            .filter_map(|argument| self.setting(argument, agent))
+            .collect()
+    }
+
+    fn setting(&self, argument: &Arg, agent: &ArgMatches) -> Option<Setting> {
+        let (id, name) = (argument.get_id().as_str(), argument.get_long()?);
+        let value = agent.get_raw(id).and_then(|mut values| values.next());
+        let mut value = value.map(|value| value.to_string_lossy().into_owned());
+        if name == "docker-socket" {
+            let socket = docker_socket::of_engine(value.as_deref().map(Path::new));
+            value = Some(socket.to_string_lossy().into_owned());
+        }
+        let from = match (agent.value_source(id), self.find(Some(name))) {
+            (Some(ValueSource::CommandLine), _) => Source::Option(format!("--{name}")),
+            (Some(ValueSource::EnvVariable), _) => {
+                let variable = argument.get_env().unwrap_or_default();
+                Source::Environment(variable.to_string_lossy().into_owned())
+            }
+            (_, Some(entry)) => Source::File(entry.place.clone()),
+            (_, None) => Source::Default,
+        };
+        Some(Setting {
+            name: name.to_string(),
+            value,
+            from,
+        })
+    }
+
+    /// Where the agent listens, if this file says so.
+    pub fn socket(&self) -> Option<PathBuf> {
+        self.find(Some("socket")).map(|entry| PathBuf::from(&entry.value))
+    }
+
+    /// Where the agent keeps its state, if this file says so.
+    pub fn state_dir(&self) -> Option<PathBuf> {
+        self.find(Some("state-dir"))
+            .map(|entry| PathBuf::from(&entry.value))
+    }
+
+    /// What an agent would use that is started without options and variables.
+    ///
+    /// # Errors
+    /// Never: the file was checked when it was read.
+    pub fn alone(&self) -> anyhow::Result<Vec<Setting>> {
+        let matches = self
+            .defaults_of(Command::new("skep").subcommand(agent_command()))
+            .mut_subcommand("agent", without_environment)
+            .try_get_matches_from(["skep", "agent"])?;
+        let agent = matches
+            .subcommand_matches("agent")
+            .context("the agent's options")?;
+        Ok(self.settings(agent))
+    }
+}
+
+fn agent_command() -> Command {
+    Options::augment_args(Command::new("agent"))
+}
+
+fn without_environment(command: Command) -> Command {
+    command.mut_args(|argument| argument.env(None::<&str>))
+}
+
+/// The value as text, if the agent has an option of that name and takes it.
+fn value_of(key: &str, value: &DeValue) -> Result<String, String> {
+    let value = match value {
+        DeValue::String(text) => text.to_string(),
+        DeValue::Integer(number) => number.to_string(),
+        DeValue::Boolean(yes) => yes.to_string(),
+        DeValue::Table(_) => return Err(format!("there are no sections, such as [{key}]")),
+        other => {
+            return Err(format!(
+                "{key} must be a text in quotes, not a value of type {}",
+                other.type_str()
+            ));
+        }
+    };
+    let command = without_environment(agent_command()).disable_help_flag(true);
+    let Err(error) = command.try_get_matches_from(["agent", &format!("--{key}={value}")]) else {
+        return Ok(value);
+    };
+    let context = |kind| match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text.clone()),
+        Some(ContextValue::Strings(texts)) if !texts.is_empty() => Some(texts.join(", ")),
+        _ => None,
+    };
+    if error.kind() == clap::error::ErrorKind::UnknownArgument {
+        let nearest = context(ContextKind::SuggestedArg);
+        let hint = nearest.map(|option| format!(". Do you mean {}?", option.trim_start_matches('-')));
+        return Err(format!("there is no setting {key}{}", hint.unwrap_or_default()));
+    }
+    let source = std::error::Error::source(&error).map(ToString::to_string);
+    let reason = source
+        .or_else(|| context(ContextKind::ValidValue).map(|values| format!("it must be one of {values}")));
+    Err(format!(
+        "{key} cannot be \"{value}\": {}",
+        reason.unwrap_or_else(|| error.kind().to_string())
+    ))
+}
+
+#[cfg(test)]
+mod tests;

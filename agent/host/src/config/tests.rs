@@ -1,0 +1,101 @@
+//! Tests the configuration file's error messages, the precedence of settings, and the example file that the package installs.
+
+use clap::{Args, Command};
+
+use super::*;
+
+const EXAMPLE: &str = include_str!("../../../../packaging/skep.toml");
+
+fn cli() -> Command {
+    Command::new("skep").subcommand(Options::augment_args(Command::new("agent")))
+}
+
+fn read(text: &str) -> anyhow::Result<File> {
+    File::parse(Path::new("skep.toml"), text)
+}
+
+fn mistake(text: &str) -> String {
+    read(text).unwrap_err().to_string()
+}
+
+fn started(file: &File, options: &[&str]) -> Vec<Setting> {
+    let command = file.defaults_of(cli());
+    let line = ["skep", "agent"].iter().chain(options);
+    let matches = command.try_get_matches_from(line).unwrap();
+    file.settings(matches.subcommand_matches("agent").unwrap())
+}
+
+fn find<'a>(settings: &'a [Setting], name: &str) -> (&'a str, String) {
+    let setting = settings.iter().find(|setting| setting.name == name).unwrap();
+    (setting.value.as_deref().unwrap_or("-"), setting.from.to_string())
+}
+
+#[test]
+fn mistakes_are_named_with_their_line() {
+    assert_eq!(
+        mistake("\natach = \"auto\"\nstate-dirs = 3"),
+        "skep.toml, line 2: there is no setting atach. Do you mean attach?\n\
+         skep.toml, line 3: there is no setting state-dirs. Do you mean state-dir?"
+    );
+    assert_eq!(
+        mistake("attach = \"tc\""),
+        "skep.toml, line 1: attach cannot be \"tc\": it must be one of auto, clsact"
+    );
+    assert_eq!(
+        mistake("help = true"),
+        "skep.toml, line 1: there is no setting help"
+    );
+    assert!(
+        mistake("newest-level = 99").contains("line 1: newest-level cannot be \"99\": 99 is not in 1..=")
+    );
+    assert!(mistake("log = \"loud\"").contains("loud is no level"));
+    assert!(mistake("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
+    assert!(mistake("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
+    assert!(mistake("log = \"info\"\nlog = \"warn\"").starts_with("skep.toml, line 2: duplicate key"));
+    assert!(mistake("log = info").starts_with("skep.toml, line 1: "));
+}
+
+#[test]
+fn an_option_beats_the_file_which_beats_the_default() {
+    let file = read("# x\nattach = \"clsact\"\nstate-dir = '/srv/skep'\nnewest-level = 1").unwrap();
+    let settings = started(&file, &["--state-dir", "/data"]);
+    assert_eq!(find(&settings, "attach"), ("clsact", "skep.toml, line 2".into()));
+    assert_eq!(
+        find(&settings, "state-dir"),
+        ("/data", "option --state-dir".into())
+    );
+    assert_eq!(
+        find(&settings, "socket"),
+        ("/run/skep/docker.sock", "default".into())
+    );
+    assert_eq!(find(&settings, "newest-level"), ("1", "skep.toml, line 4".into()));
+    assert_eq!(find(&settings, "ingress-hook"), ("-", "default".into()));
+    let hidden = started(&read("").unwrap(), &[]);
+    assert!(hidden.iter().all(|setting| setting.name != "newest-level"));
+}
+
+/// The values in the comments are the real defaults, and no setting is missing.
+#[test]
+fn the_example_shows_the_defaults() {
+    assert!(read(EXAMPLE).unwrap().entries.is_empty());
+    let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
+    let lines = EXAMPLE.lines().filter(is_setting).map(|line| &line[1..]);
+    let example = read(&lines.collect::<Vec<_>>().join("\n")).unwrap();
+    let mut left = File::default().alone().unwrap();
+    for entry in &example.entries {
+        let at = left.iter().position(|setting| setting.name == entry.key);
+        let setting = left.remove(at.unwrap_or_else(|| panic!("{} is there twice, or hidden", entry.key)));
+        match setting.name.as_str() {
+            // It depends on the host.
+            "docker-socket" => assert_eq!(entry.value, docker_socket::PLAIN),
+            "ingress-hook" => assert_eq!(setting.value, None),
+            _ => assert_eq!(
+                setting.value.as_deref(),
+                Some(entry.value.as_str()),
+                "{}",
+                entry.key
+            ),
+        }
+    }
+    assert_eq!(left, [], "settings that the example lacks");
+}

@@ -1,0 +1,9 @@
+//! Pure functions about the host: its addresses, disk space, cgroups and firewall rules.
+
+pub mod address;
+pub mod cgroup;
+pub mod disk_space;
+pub mod iptables;
+pub mod nat;
+pub mod own_addresses;
+pub mod prometheus;

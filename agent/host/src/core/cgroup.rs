@@ -1,0 +1,70 @@
+//! Finds the cgroup directories of a process, for cgroup v1 and v2.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// Where each hierarchy of control groups is mounted, with the group that is its root there. `""`: version 2.
+pub type Mounts = BTreeMap<String, (PathBuf, PathBuf)>;
+
+/// From `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
+pub fn mounts(text: &str) -> Mounts {
+    let mut mounts = Mounts::new();
+    for line in text.lines() {
+        let Some((mount, system)) = line.split_once(" - ") else {
+            continue;
+        };
+        let mut words = mount.split(' ').skip(3);
+        let (Some(root), Some(place)) = (words.next(), words.next()) else {
+            continue;
+        };
+        let mut system = system.split(' ');
+        let place = (PathBuf::from(place), PathBuf::from(root));
+        match (system.next(), system.nth(1)) {
+            (Some("cgroup2"), _) => {
+                mounts.insert(String::new(), place);
+            }
+            (Some("cgroup"), Some(options)) => {
+                for option in options.split(',') {
+                    mounts.insert(option.to_string(), place.clone());
+                }
+            }
+            _ => {}
+        }
+    }
+    mounts
+}
+
+/// The folder of a process's group, from `/proc/PID/cgroup` (cgroups(7)). `controller`: of version 1; `""`: version 2. `None`: the
+/// process is in no group of its own.
+pub fn folder(mounts: &Mounts, groups: &str, controller: &str) -> Option<PathBuf> {
+    let group = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let is_it = controllers.split(',').any(|one| one == controller);
+        is_it.then_some(group)
+    })?;
+    let (place, root) = mounts.get(controller)?;
+    let inside = Path::new(group).strip_prefix(root).ok()?;
+    (inside != Path::new("")).then(|| place.join(inside))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_of_both_versions() {
+        let both = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                    40 32 0:40 /node /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
+        let mounts = mounts(both);
+        let groups = "1:cpu,cpuacct:/docker/abc\n0::/node/docker/abc\n";
+        let found = |controller| folder(&mounts, groups, controller);
+        assert_eq!(found("cpuacct"), Some("/sys/fs/cgroup/cpu/docker/abc".into()));
+        assert_eq!(found(""), Some("/sys/fs/cgroup/unified/docker/abc".into()));
+        assert_eq!(found("memory"), None);
+        assert_eq!(
+            folder(&mounts, "1:cpu:/\n", "cpu"),
+            None,
+            "the root is everybody's"
+        );
+    }
+}

@@ -1,0 +1,201 @@
+//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has
+//! that address. The node replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `card.rs` handles
+//! DHCP changes.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use skep_model::restore::AddressOptions;
+
+use super::address::{self, AddressError, Interface};
+use super::nat::{Nat, local_address};
+
+/// What the docker command sends without `--listen-addr`.
+const NO_LISTEN_OPTION: &str = "0.0.0.0:2377";
+
+/// The addresses of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OwnAddresses {
+    pub listen: SocketAddr,
+    pub advertise: SocketAddr,
+    pub data_path: IpAddr,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OwnError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(
+        "this host does not have the node's address {0}, and {1}: name the new address with --advertise-addr"
+    )]
+    NoNewAddress(IpAddr, AddressError),
+    #[error(
+        "this host does not have the data path address {0}: name one of its addresses with --data-path-addr"
+    )]
+    DataPath(IpAddr),
+}
+
+/// Whether sockets of this host can be bound to the address.
+pub fn is_here(address: IpAddr, interfaces: &[Interface]) -> bool {
+    let on_card = interfaces.iter().any(|card| card.addresses.contains(&address));
+    on_card || address.is_loopback() || address.is_unspecified()
+}
+
+impl OwnAddresses {
+    /// Whether the advertised address belongs to another host. An address that a router translates was never on a card (`had_card`),
+    /// and is kept as long as the local data path address is on this host.
+    fn is_lost(&self, had_card: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
+        !is_here(self.advertise.ip(), interfaces)
+            && (had_card || !is_here(local_address(nat, self.data_path), interfaces))
+    }
+
+    /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
+    ///
+    /// # Errors
+    /// An option is invalid or missing. Traffic of a separate data path never moves to another card by itself.
+    pub fn next(
+        &self,
+        options: &AddressOptions,
+        had_card: bool,
+        nat: Option<Nat>,
+        preferred: Option<IpAddr>,
+        interfaces: &[Interface],
+    ) -> Result<OwnAddresses, OwnError> {
+        let here = |address| is_here(address, interfaces);
+        let named_listen = match options.listen.as_str() {
+            "" | NO_LISTEN_OPTION => None,
+            text => {
+                let parsed = address::parse(text, self.listen.port(), interfaces);
+                Some(SocketAddr::from(parsed.map_err(|e| e.of(AddressError::Listen))?))
+            }
+        };
+        let port = named_listen.unwrap_or(self.advertise).port();
+        let advertise = if !options.advertise.is_empty() {
+            let named = address::advertise(&options.advertise, port, interfaces);
+            named.map_err(|e| e.of(AddressError::Unspecified))?.into()
+        } else if self.is_lost(had_card, nat, interfaces) {
+            let listening = named_listen
+                .map(|listen| listen.ip())
+                .filter(|ip| !ip.is_unspecified());
+            match listening.or(preferred) {
+                Some(address) => SocketAddr::new(address, port),
+                None => address::advertise("", port, interfaces)
+                    .map_err(|error| OwnError::NoNewAddress(self.advertise.ip(), error))?
+                    .into(),
+            }
+        } else {
+            SocketAddr::new(self.advertise.ip(), port)
+        };
+        let follows = |address: IpAddr| address == self.advertise.ip() && here(advertise.ip());
+        let listen = named_listen.unwrap_or_else(|| {
+            let address = match self.listen.ip() {
+                address if follows(address) => advertise.ip(),
+                address if here(address) => address,
+                _ => Ipv4Addr::UNSPECIFIED.into(),
+            };
+            SocketAddr::new(address, self.listen.port())
+        });
+        let data_path = match options.data_path.as_str() {
+            "" if follows(self.data_path) => advertise.ip(),
+            "" if self.data_path == self.advertise.ip() && !here(self.data_path) => advertise.ip(),
+            "" => self.data_path,
+            text => address::data_path(text, interfaces)?,
+        };
+        // Only the user can tell a translated address from a lost one.
+        let is_named =
+            !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
+        if !is_named && !here(local_address(nat, data_path)) {
+            return Err(OwnError::DataPath(data_path));
+        }
+        Ok(OwnAddresses {
+            listen: address::listen_for(listen, advertise.ip()),
+            advertise,
+            data_path,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `stored` and the result: listen, advertise and data path address. `options`: the same, with `-` for none.
+    fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnError> {
+        let words: Vec<&str> = stored.split(' ').collect();
+        let stored = OwnAddresses {
+            listen: words[0].parse().unwrap(),
+            advertise: words[1].parse().unwrap(),
+            data_path: words[2].parse().unwrap(),
+        };
+        let mut words = options.split(' ').map(|word| word.replace('-', ""));
+        let options = AddressOptions {
+            listen: words.next().unwrap(),
+            advertise: words.next().unwrap(),
+            data_path: words.next().unwrap(),
+        };
+        let card = |(number, address): (usize, &&str)| Interface {
+            name: format!("eth{number}"),
+            addresses: vec![address.parse().unwrap()],
+        };
+        let interfaces: Vec<Interface> = host.iter().enumerate().map(card).collect();
+        let had_card = !stored.advertise.to_string().starts_with("203.");
+        let nat = Nat {
+            public: [203, 0, 113, 1].into(),
+            local: [10, 0, 0, 1].into(),
+            listen_port: 2377,
+        };
+        let next = stored.next(&options, had_card, Some(nat), None, &interfaces)?;
+        Ok(format!("{} {} {}", next.listen, next.advertise, next.data_path))
+    }
+
+    const USUAL: &str = "0.0.0.0:2377 10.0.0.1:2377 10.0.0.1";
+    const NONE: &str = "0.0.0.0:2377 - -";
+
+    #[test]
+    fn addresses_that_work_stay() {
+        assert_eq!(next(USUAL, NONE, &["10.0.0.1", "10.1.0.1"]).unwrap(), USUAL);
+        let translated = "10.0.0.1:4000 203.0.113.1:5000 10.0.0.1";
+        assert_eq!(next(translated, NONE, &["10.0.0.1"]).unwrap(), translated);
+    }
+
+    #[test]
+    fn a_new_host_takes_its_own_address_and_keeps_the_ports() {
+        let moved = "0.0.0.0:2377 10.0.0.9:2377 10.0.0.9";
+        assert_eq!(next(USUAL, NONE, &["10.0.0.9"]).unwrap(), moved);
+        assert_eq!(next(USUAL, "- eth1 -", &["10.1.0.9", "10.0.0.9"]).unwrap(), moved);
+        assert_eq!(
+            next("10.0.0.1:4000 10.0.0.1:4000 10.0.0.1", NONE, &["10.0.0.9"]).unwrap(),
+            "10.0.0.9:4000 10.0.0.9:4000 10.0.0.9"
+        );
+    }
+
+    #[test]
+    fn a_translated_address_stays_on_its_host_and_must_be_named_on_another() {
+        let public = "0.0.0.0:2377 203.0.113.1:2377 203.0.113.1";
+        assert_eq!(next(public, NONE, &["10.0.0.1"]).unwrap(), public);
+        assert_eq!(
+            next(public, NONE, &["10.0.0.9"]).unwrap(),
+            "0.0.0.0:2377 10.0.0.9:2377 10.0.0.9"
+        );
+        for stored in [public, USUAL] {
+            assert_eq!(next(stored, "- 203.0.113.1 -", &["10.0.0.9"]).unwrap(), public);
+        }
+    }
+
+    #[test]
+    fn nothing_is_guessed() {
+        let cards = ["10.0.0.9", "10.1.0.9"];
+        assert!(matches!(
+            next(USUAL, NONE, &cards),
+            Err(OwnError::NoNewAddress(..))
+        ));
+        let private = "0.0.0.0:2377 10.0.0.1:2377 10.1.0.1";
+        assert!(matches!(
+            next(private, "- eth0 -", &cards),
+            Err(OwnError::DataPath(_))
+        ));
+        assert_eq!(
+            next(private, "- eth0 eth1", &cards).unwrap(),
+            "0.0.0.0:2377 10.0.0.9:2377 10.1.0.9"
+        );
+    }
+}

@@ -1,0 +1,55 @@
+//! `skep docker-socket`: lets plain `docker` commands reach Skep. Skep takes `/var/run/docker.sock`, and the Docker Engine listens
+//! elsewhere. `docker_socket/switch.rs` takes and releases the socket, and `docker_socket/relay.rs` serves it.
+
+use std::path::{Path, PathBuf};
+
+use skep_orchestrator::sockets::Sockets;
+
+/// Where `docker` looks for the Engine.
+pub const PLAIN: &str = "/var/run/docker.sock";
+/// The same, also without the link `/var/run`.
+pub const PLAINS: [&str; 2] = [PLAIN, "/run/docker.sock"];
+/// Where the Engine listens while Skep has that socket.
+pub const MOVED: &str = "/run/docker-engine/docker.sock";
+/// Moves the Engine's socket. It is there as long as Skep has the other one.
+pub const DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.conf";
+
+/// Whether plain `docker` commands reach Skep.
+pub fn is_taken() -> bool {
+    Path::new(DROP_IN).exists()
+}
+
+/// The Docker Engine's socket on this host. `asked`: the path that the agent was started with. If Skep has that socket, the agent
+/// would call itself there.
+pub fn of_engine(asked: Option<&Path>) -> PathBuf {
+    let is_plain = asked.is_none_or(|path| PLAINS.iter().any(|plain| path == Path::new(plain)));
+    match asked {
+        _ if is_plain && is_taken() => PathBuf::from(MOVED),
+        Some(path) => path.to_path_buf(),
+        None => PathBuf::from(PLAIN),
+    }
+}
+
+/// What containers get that mount Docker's socket. The relay's socket outlives restarts of the agent, whose own does not.
+pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
+    let skep = if engine == Path::new(MOVED) {
+        Path::new(PLAIN)
+    } else {
+        agent
+    };
+    let text = |path: &Path| path.to_string_lossy().into_owned();
+    Sockets {
+        skep: text(skep),
+        engine: text(engine),
+    }
+}
+
+/// Why Skep does not work beside an Engine that is in Swarm mode.
+pub fn in_swarm_mode(socket: &Path) -> String {
+    format!(
+        "the Docker Engine at {} is in Swarm mode, which Skep replaces. `skep migrate plan` shows how to move it. Do not \
+         leave that swarm before: on the last manager, this deletes all services, secrets and configs. More: \
+         /usr/share/doc/skep/docs/move.md",
+        socket.display()
+    )
+}

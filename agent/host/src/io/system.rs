@@ -1,0 +1,135 @@
+//! Reads facts about the host, such as its interfaces, memory, free disk space, hostname, and Docker installation with its plugins.
+//! Also finds the source address for reaching a manager. `core/address.rs` chooses an address, and `core/room.rs` decides when a disk
+//! is full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
+
+use nix::net::if_::InterfaceFlags;
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use crate::core::address::{Interface, wildcard};
+use crate::core::disk_space::{Room, blocks_for_root};
+
+#[derive(Debug, thiserror::Error)]
+pub enum SystemError {
+    #[error("list the network interfaces")]
+    Interfaces(#[source] nix::Error),
+    #[error("read the size of the memory from /proc/meminfo")]
+    Memory(#[source] std::io::Error),
+    #[error("find the address towards {remote}")]
+    Route {
+        remote: SocketAddr,
+        source: std::io::Error,
+    },
+}
+
+/// Interfaces that are up, loopback excluded.
+///
+/// # Errors
+/// [`SystemError::Interfaces`].
+pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
+    let mut found: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
+    for entry in nix::ifaddrs::getifaddrs().map_err(SystemError::Interfaces)? {
+        let up = entry.flags.contains(InterfaceFlags::IFF_UP);
+        if !up || entry.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
+            continue;
+        }
+        let addresses = found.entry(entry.interface_name).or_default();
+        let Some(address) = entry.address else { continue };
+        if let Some(v4) = address.as_sockaddr_in() {
+            addresses.push(IpAddr::V4(v4.ip()));
+        } else if let Some(v6) = address.as_sockaddr_in6() {
+            addresses.push(IpAddr::V6(v6.ip()));
+        }
+    }
+    Ok(found
+        .into_iter()
+        .map(|(name, addresses)| Interface { name, addresses })
+        .collect())
+}
+
+/// The address this host uses towards `remote`. Sends nothing: connecting a UDP socket only asks the routing table.
+///
+/// # Errors
+/// [`SystemError::Route`].
+pub fn address_towards(remote: SocketAddr) -> Result<IpAddr, SystemError> {
+    let ask = || {
+        let socket = UdpSocket::bind((wildcard(remote.ip()), 0))?;
+        socket.connect(remote)?;
+        Ok(socket.local_addr()?.ip())
+    };
+    ask().map_err(|source| SystemError::Route { remote, source })
+}
+
+/// Bytes of memory of this host.
+///
+/// # Errors
+/// [`SystemError::Memory`].
+pub fn memory() -> Result<u64, SystemError> {
+    let text = std::fs::read_to_string("/proc/meminfo").map_err(SystemError::Memory)?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    total
+        .and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok())
+        .map(|kilobytes| kilobytes * 1024)
+        .ok_or_else(|| SystemError::Memory(std::io::ErrorKind::InvalidData.into()))
+}
+
+/// What the file system of a directory has left for root.
+///
+/// # Errors
+/// What the kernel says of the directory.
+pub fn room(directory: &Path) -> std::io::Result<Room> {
+    let found = statvfs(directory)?;
+    let blocks = blocks_for_root(found.blocks_free(), found.blocks_available());
+    // A file system that counts none has no limit of its own.
+    let free = |all: u64, free: u64| (all > 0).then_some(free);
+    Ok(Room {
+        is_read_only: found.flags().contains(FsFlags::ST_RDONLY),
+        bytes: free(found.blocks(), blocks * found.fragment_size()),
+        files: free(found.files(), found.files_free()),
+    })
+}
+
+/// Where Docker looks for drivers that announce themselves by a file (moby pkg/plugins).
+const PLUGIN_DIRS: [&str; 3] = [
+    "/run/docker/plugins",
+    "/etc/docker/plugins",
+    "/usr/lib/docker/plugins",
+];
+
+/// The files there; a folder that is missing has none.
+pub fn plugin_files() -> BTreeSet<String> {
+    let folders = PLUGIN_DIRS.into_iter().flat_map(std::fs::read_dir);
+    let entries = folders.flatten().flatten();
+    entries
+        .map(|entry| entry.path().to_string_lossy().into_owned())
+        .collect()
+}
+
+/// Docker is on this host: its socket, or its daemon that may start later.
+pub fn docker_installed(socket: &Path) -> bool {
+    let usual = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/snap/bin"];
+    socket.exists()
+        || has_command("dockerd")
+        || usual
+            .iter()
+            .any(|folder| Path::new(folder).join("dockerd").exists())
+}
+
+/// Whether a command is found by its name alone.
+pub fn has_command(name: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|folder| folder.join(name).exists())
+}
+
+/// The host's name.
+///
+/// # Errors
+/// When procfs is not there.
+pub fn hostname() -> std::io::Result<String> {
+    Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?
+        .trim()
+        .to_string())
+}

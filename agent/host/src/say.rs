@@ -1,0 +1,99 @@
+//! Prints the output of commands without control characters. Names and error texts come from other nodes, images and servers, and an
+//! escape sequence in them could rewrite the screen or fill the clipboard. Unlike `println!`, this module does not panic when the
+//! reader closes the pipe early, as in `skep licences | head`.
+
+use std::fmt::Arguments;
+use std::io::{self, ErrorKind, Write, stderr, stdout};
+
+/// Moves the cursor home and clears the screen.
+const CLEAR: &str = "\x1b[H\x1b[J";
+
+/// Prints a line, as `println!` does.
+#[macro_export]
+macro_rules! say {
+    ($($words:tt)*) => {
+        $crate::say::line(format_args!($($words)*))
+    };
+}
+
+/// Prints a line to standard error, as `eprintln!` does.
+#[macro_export]
+macro_rules! say_error {
+    ($($words:tt)*) => {
+        $crate::say::error(format_args!($($words)*))
+    };
+}
+
+pub fn line(text: Arguments<'_>) {
+    print(&harmless(&text.to_string()));
+}
+
+/// Prints the text in place of what the terminal shows.
+pub fn screen(text: &str) {
+    print(&format!("{CLEAR}{}", harmless(text)));
+}
+
+/// Prints a line to standard error.
+pub fn error(text: Arguments<'_>) {
+    std::eprintln!("{}", harmless(&text.to_string()));
+}
+
+/// Where nobody reads any more, the command ends: it has done what it was to do.
+fn print(text: &str) {
+    match writeln!(stdout(), "{text}") {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) => say_error!("skep: print the answer: {error}"),
+        Ok(()) => {}
+    }
+}
+
+/// Standard error for logs. Each write must be whole characters.
+pub struct Journal;
+
+impl Write for Journal {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        stderr().write_all(harmless(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        stderr().flush()
+    }
+}
+
+/// Spells out control characters, and characters that reverse the direction of text. The spelling is JSON's, so JSON keeps its value.
+fn harmless(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        let reverses = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if reverses || (character.is_control() && !matches!(character, '\n' | '\t')) {
+            shown.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const EVIL: &str = "a\x1b]52;c;eA==\x07\r\x08\x7f\u{9b}2J\u{202e}ü\n\tb";
+
+    #[test]
+    fn only_lines_and_tabs_reach_the_terminal() {
+        let shown = "a\\u001b]52;c;eA==\\u0007\\u000d\\u0008\\u007f\\u009b2J\\u202eü\n\tb";
+        assert_eq!(harmless(EVIL), shown);
+    }
+
+    #[test]
+    fn json_keeps_its_value() {
+        let value = json!({"name": EVIL});
+        let shown = harmless(&serde_json::to_string_pretty(&value).unwrap());
+        assert!(!shown.contains('\u{9b}'));
+        assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), value);
+    }
+}

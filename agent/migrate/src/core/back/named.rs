@@ -1,0 +1,169 @@
+//! A swarm's services, networks, secrets and configs in a form that means the same in Skep and in Docker. Objects refer to each other
+//! by name, and what the swarm has chosen (ports, subnets) is written out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+use skep_orchestrator::defaults;
+use skep_orchestrator::payload::references;
+use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
+
+use crate::core::groups::STACK_LABEL;
+use crate::core::translate::with_chosen_ports;
+
+/// A constraint that no node meets. The next `docker stack deploy` removes it.
+pub const HOLD: &str = "node.id==held-by-skep-migrate";
+
+#[derive(Default)]
+pub struct Named {
+    pub services: BTreeMap<String, ServiceSpec>,
+    pub networks: BTreeMap<String, Network>,
+    pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
+}
+
+/// Something that a service uses, by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    Network(String),
+    Payload(PayloadKind, String),
+}
+
+impl Part {
+    pub fn title(&self) -> String {
+        match self {
+            Part::Network(name) => format!("network {name}"),
+            Part::Payload(kind, name) => format!("{} {name}", kind.word()),
+        }
+    }
+}
+
+impl Named {
+    pub fn of(state: &ClusterState) -> Named {
+        let mut named = Named::default();
+        for own in state.services.values() {
+            named.services.insert(own.spec.name.clone(), service(state, own));
+        }
+        for own in state.networks.values() {
+            named.networks.insert(own.spec.name.clone(), network(own));
+        }
+        for kind in [PayloadKind::Secret, PayloadKind::Config] {
+            for Payload { spec, .. } in state.payloads(kind).values().map(AsRef::as_ref) {
+                named.payloads.insert((kind, spec.name.clone()), spec.clone());
+            }
+        }
+        named
+    }
+
+    /// What the service uses. A port in the routing mesh uses the ingress network.
+    pub fn parts(&self, spec: &ServiceSpec) -> BTreeSet<Part> {
+        let networks = spec.task.networks.iter().map(|asked| &asked.target);
+        let ingress = self.networks.iter().filter(|(_, network)| {
+            network.spec.ingress && spec.endpoint.as_ref().is_some_and(|own| uses_ingress(&own.ports))
+        });
+        let networks = networks.chain(ingress.map(|(name, _)| name));
+        let payloads =
+            references(&spec.task.container).map(|(kind, own)| Part::Payload(kind, own.name.clone()));
+        networks.cloned().map(Part::Network).chain(payloads).collect()
+    }
+}
+
+pub fn stack_of(labels: &Labels) -> Option<&String> {
+    labels.get(STACK_LABEL)
+}
+
+fn service(state: &ClusterState, service: &Service) -> ServiceSpec {
+    let mut spec = with_chosen_ports(&service.spec, &service.ports);
+    spec.task.networks = networks_of(&spec).to_vec();
+    spec.networks.clear();
+    for asked in &mut spec.task.networks {
+        let stored = state
+            .networks
+            .get(&asked.target)
+            .map(|own| own.spec.name.as_str());
+        if let Some(name) = stored.or(predefined_name(&asked.target)) {
+            asked.target = name.to_string();
+        }
+    }
+    let container = &mut spec.task.container;
+    for reference in container.secrets.iter_mut().chain(&mut container.configs) {
+        reference.id.clear();
+    }
+    container.isolation = "default".to_string();
+    spec.task.runtime = "container".to_string();
+    // The counter says only how often somebody has forced an update on this side.
+    spec.task.force_update = 0;
+    spec
+}
+
+fn network(network: &Network) -> Network {
+    let mut spec = network.spec.clone();
+    if spec.driver.is_empty() {
+        spec.driver = OVERLAY.to_string();
+    }
+    spec.scope = "swarm".to_string();
+    let ipam = spec.ipam.get_or_insert_default();
+    if ipam.driver.is_empty() {
+        ipam.driver = "default".to_string();
+    }
+    if !network.ipam.is_empty() {
+        ipam.configs.clone_from(&network.ipam);
+    }
+    spec.ipv6 |= ipam.configs.iter().any(IpamConfig::is_ipv6);
+    Network {
+        id: network.id.clone(),
+        spec,
+        ..Network::default()
+    }
+}
+
+/// A network never changes, so the same id is enough. Docker chooses the subnets of a network that asks for none, and forgets reserved
+/// addresses.
+pub fn is_same_network(wanted: &Network, own: &Network) -> bool {
+    let settings = |network: &Network| NetworkSpec {
+        ipam: None,
+        ..network.spec.clone()
+    };
+    let subnets = |network: &Network| -> BTreeSet<IpamConfig> {
+        let without_reserved = |config: &IpamConfig| IpamConfig {
+            reserved: Labels::new(),
+            ..config.clone()
+        };
+        network.spec.subnets().iter().map(without_reserved).collect()
+    };
+    let has_subnets = wanted.spec.is_node_local() || subnets(wanted).is_subset(&subnets(own));
+    wanted.id == own.id || (settings(wanted) == settings(own) && has_subnets)
+}
+
+/// `spec` with all defaults written out. No update can remove a registry login, so a login counts only if `wanted` has one.
+pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    defaults::insert(&mut spec);
+    spec.endpoint.get_or_insert_default();
+    if wanted.task.container.registry_auth.is_none() {
+        spec.task.container.registry_auth = None;
+    }
+    spec
+}
+
+/// `spec` with a constraint that lets no task start.
+pub fn held(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let constraints = &mut spec.task.placement.get_or_insert_default().constraints;
+    if !constraints.iter().any(|own| own == HOLD) {
+        constraints.push(HOLD.to_string());
+    }
+    spec
+}
+
+/// `spec` without tasks. It also gives up its ports, networks, secrets and configs, so that these can be replaced.
+pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = held(spec);
+    if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {
+        mode.replicas = Some(0);
+    }
+    spec.endpoint = Some(EndpointSpec::default());
+    spec.task.networks.clear();
+    spec.task.container.secrets.clear();
+    spec.task.container.configs.clear();
+    spec
+}

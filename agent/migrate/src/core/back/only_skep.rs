@@ -1,0 +1,191 @@
+//! Names what cannot go back to Docker Swarm because only Skep has it, such as the gateway, ingress addresses and `skep.*` labels.
+
+use skep_model::*;
+use skep_orchestrator::backup::KEY_SECRET;
+use skep_orchestrator::network::{allow, encryption, ingress};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::{cron, gateway, placement, ui};
+
+use super::named::Named;
+use super::scope::Scope;
+use crate::core::notes::{Loss, Notes};
+use crate::core::old::OldSwarm;
+
+/// Labels of services that get a note of their own.
+const NAMED_ELSEWHERE: [&str; 4] = [
+    allow::LABEL,
+    allow::KEEP_LABEL,
+    placement::AFFINITY_LABEL,
+    cron::SCHEDULE,
+];
+
+pub fn is_label(key: &str) -> bool {
+    key.starts_with("skep.")
+}
+
+/// Whether nodes build the service's image themselves.
+pub fn is_service(spec: &ServiceSpec) -> bool {
+    spec.task.container.image.starts_with("skep-own:")
+}
+
+/// Whether Skep keeps the secret or config for itself.
+pub fn is_payload(spec: &PayloadSpec) -> bool {
+    let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
+    spec.name == KEY_SECRET || spec.name == ui::SECRET || spec.labels.keys().any(is_marked)
+}
+
+pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scope, notes: &mut Notes) {
+    let limits = allow::Limits::read(skep);
+    let oldest = docker.nodes.iter().filter_map(engine_version).min();
+    for (name, spec) in &wanted.services {
+        let mut lose = |kind: Loss, text: String| notes.leave_behind(kind, format!("service {name}: {text}"));
+        let has_ports = spec.endpoint.as_ref().is_some_and(|own| !own.ports.is_empty());
+        if has_ports && !limits.of(&spec.labels).is_empty() {
+            lose(
+                Loss::Protection,
+                format!(
+                    "Docker ignores {}. Everybody can connect to its published ports, unless rules in DOCKER-USER close them",
+                    allow::LABEL
+                ),
+            );
+        }
+        if let Some(schedule) = spec.labels.get(cron::SCHEDULE) {
+            lose(
+                Loss::Features,
+                format!("it no longer runs by the schedule {schedule}"),
+            );
+        }
+        for (option, since) in newer_options(&spec.task) {
+            if oldest.is_some_and(|version| version < since) {
+                lose(
+                    Loss::Settings,
+                    format!("Docker's Swarm mode has {option} only since Engine {since}"),
+                );
+            }
+        }
+        let keys = spec.labels.keys().map(String::as_str);
+        let idle: Vec<&str> = keys
+            .filter(|key| is_label(key) && !NAMED_ELSEWHERE.contains(key))
+            .collect();
+        if !idle.is_empty() {
+            let text = format!(
+                "service {name}: these labels stay, but have no effect: {}",
+                idle.join(", ")
+            );
+            notes.differences.push(text);
+        }
+    }
+    if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.settings) {
+        objects(skep, wanted, notes);
+        settings(cluster, &docker.cluster, notes);
+    }
+}
+
+fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
+    if gateway::gateway(skep).is_some() {
+        notes.leave_behind(
+            Loss::Features,
+            "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
+        );
+    }
+    for address in skep.ingress_addresses.values() {
+        notes.leave_behind(
+            Loss::Features,
+            format!(
+                "ingress address {}: no host answers on it",
+                ingress::bare_text(address)
+            ),
+        );
+    }
+    for attachment in skep.attachments.values() {
+        let node = skep.nodes.get(&attachment.node_id);
+        let network = skep.networks.get(&attachment.network.network_id);
+        notes.leave_behind(Loss::Containers, format!(
+            "container {} on {}: it belongs to no service and loses the network {}. Create it again afterwards",
+            attachment.names.first().unwrap_or(&attachment.container_id),
+            node.map_or(attachment.node_id.as_str(), |node| node_name(node)),
+            network.map_or("", |network| network.spec.name.as_str()),
+        ));
+    }
+    let mut own: Vec<&str> = Vec::new();
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
+        let stays = |spec: &&PayloadSpec| {
+            is_payload(spec) && !wanted.payloads.contains_key(&(kind, spec.name.clone()))
+        };
+        own.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
+    }
+    if !own.is_empty() {
+        own.sort_unstable();
+        notes.leave_behind(
+            Loss::Objects,
+            format!(
+                "Skep's own secrets and configs, for backups, alerts, certificates or the live page: {}",
+                own.join(", ")
+            ),
+        );
+    }
+}
+
+fn settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
+    for key in cluster.spec.labels.keys().filter(|key| is_label(key)) {
+        let (kind, text) = match key.as_str() {
+            // Each service with a limit has a note.
+            allow::LABEL => continue,
+            encryption::LABEL => (
+                Loss::Protection,
+                "Docker encrypts only networks with the option `encrypted`",
+            ),
+            _ => (Loss::Features, "Docker has no such setting"),
+        };
+        notes.leave_behind(kind, format!("the swarm's label {key}: {text}"));
+    }
+    match (cluster.unlock_key.as_str(), docker.unlock_key.as_str()) {
+        ("", _) => {}
+        (_, "") => notes.leave_behind(
+            Loss::Protection,
+            "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key",
+        ),
+        (own, old) if own != old => notes
+            .differences
+            .push("the unlock key is the one from before the move".to_string()),
+        _ => {}
+    }
+}
+
+/// The major version of the node's Docker Engine.
+fn engine_version(node: &Node) -> Option<u32> {
+    node.description
+        .as_ref()?
+        .engine_version
+        .split('.')
+        .next()?
+        .parse()
+        .ok()
+}
+
+/// The task's options that older Engines drop without a word, each with the first Engine that has it (moby's API changelog).
+fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
+    let container = &task.container;
+    let security = container.privileges.as_ref();
+    let security =
+        security.is_some_and(|own| own.no_new_privileges || own.seccomp.is_some() || own.app_armor.is_some());
+    let start_interval = container
+        .healthcheck
+        .as_ref()
+        .is_some_and(|own| own.start_interval != 0);
+    let subpath = container.mounts.iter().any(|own| !own.volume.subpath.is_empty());
+    let tmpfs = container.mounts.iter().any(|own| !own.tmpfs.options.is_empty());
+    let swap = task.resources.as_ref();
+    let swap = swap.is_some_and(|own| own.swap.is_some() || own.memory_swappiness.is_some());
+    let all = [
+        (security, "seccomp, AppArmor and no-new-privileges", 25),
+        (start_interval, "the start interval of health checks", 25),
+        (subpath, "subpaths of volumes", 26),
+        (tmpfs, "options of a tmpfs", 27),
+        (container.oom_score_adj != 0, "OOM scores", 27),
+        (swap, "limits for swap", 29),
+    ];
+    all.into_iter()
+        .filter_map(|(is_used, option, since)| is_used.then_some((option, since)))
+}

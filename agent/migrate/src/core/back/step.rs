@@ -1,0 +1,121 @@
+//! The steps that write Skep's state into a Docker swarm, their order, and the text that users see before they agree.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+use skep_model::*;
+
+use crate::core::notes::{Notes, lines};
+
+/// One change of the Docker swarm. The specs of services name their networks, secrets and configs, and have no ids for them.
+/// There is no `Debug`, because the specs contain secrets and registry logins.
+#[derive(Clone)]
+pub enum Step {
+    RemoveService(String),
+    /// Gives the service this spec, which has no tasks and uses nothing, and waits until its tasks have ended.
+    StopService(ServiceSpec),
+    RemovePayload(PayloadKind, String),
+    RemoveNetwork(String),
+    CreateNetwork(NetworkSpec),
+    CreatePayload(PayloadKind, PayloadSpec),
+    LabelPayload(PayloadKind, PayloadSpec),
+    UpdateSwarm(ClusterSpec),
+    UpdateService {
+        spec: ServiceSpec,
+        /// A [`Step::StopService`] comes before this step.
+        was_stopped: bool,
+    },
+    CreateService(ServiceSpec),
+    UpdateNode {
+        /// The node's id in the Docker swarm.
+        id: String,
+        name: String,
+        spec: NodeSpec,
+    },
+}
+
+impl Step {
+    /// Outdated services stop before a drained node takes tasks again. Names, ports and subnets become free before other objects take
+    /// them. Nodes come before the updates of services: Docker never schedules a task that was pending during an update of its service
+    /// (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
+    pub(super) fn rank(&self) -> u8 {
+        match self {
+            Step::RemoveService(_) | Step::StopService(_) => 0,
+            Step::UpdateSwarm(_) | Step::UpdateNode { .. } => 1,
+            Step::RemovePayload(..) | Step::RemoveNetwork(_) => 2,
+            Step::CreateNetwork(_) | Step::CreatePayload(..) | Step::LabelPayload(..) => 3,
+            Step::UpdateService { .. } | Step::CreateService(_) => 4,
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::RemoveService(name) => write!(f, "remove service {name}"),
+            Step::StopService(spec) => write!(f, "stop service {}", spec.name),
+            Step::RemovePayload(kind, name) => write!(f, "remove {} {name}", kind.word()),
+            Step::RemoveNetwork(name) => write!(f, "remove network {name}"),
+            Step::CreateNetwork(spec) => write!(f, "create network {}", spec.name),
+            Step::CreatePayload(kind, spec) => write!(f, "create {} {}", kind.word(), spec.name),
+            Step::LabelPayload(kind, spec) => write!(f, "update the labels of {} {}", kind.word(), spec.name),
+            Step::UpdateSwarm(_) => write!(f, "update the swarm's settings"),
+            Step::UpdateService { spec, .. } => write!(f, "update service {}", spec.name),
+            Step::CreateService(spec) => write!(f, "create service {}", spec.name),
+            Step::UpdateNode { name, .. } => write!(f, "update node {name}"),
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Difference {
+    /// In the order in which they must be carried out.
+    pub steps: Vec<Step>,
+    pub notes: Notes,
+}
+
+impl Difference {
+    /// What the steps do and what is lost, for users. Contains no data of secrets.
+    pub fn text(&self) -> String {
+        let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
+        let mut text = match steps.is_empty() {
+            true => "Nothing has to be written into the Docker swarm.".to_string(),
+            false => format!(
+                "These changes are written into the Docker swarm:\n  {}",
+                steps.join("\n  ")
+            ),
+        };
+        let sections = [
+            ("What differs", self.notes.differences.clone()),
+            ("UNCERTAIN", lines(&self.notes.doubts)),
+            ("LEFT BEHIND", lines(&self.notes.left_behind)),
+        ];
+        for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+            text += &format!("\n\n{heading}:\n  {}", lines.join("\n  "));
+        }
+        text
+    }
+}
+
+/// The body of `POST /networks/create`.
+pub fn network_body(spec: &NetworkSpec) -> Value {
+    let mut body = json!({
+        "Name": spec.name,
+        "CheckDuplicate": true,
+        "Labels": spec.labels,
+        "Driver": spec.driver,
+        "Options": spec.options,
+        "Scope": "swarm",
+        "EnableIPv6": spec.ipv6,
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": spec.ingress,
+    });
+    // Docker refuses settings of addresses beside a configuration network.
+    if !spec.config_from.network.is_empty() {
+        body["ConfigFrom"] = json!({"Network": spec.config_from.network});
+    } else if let Some(ipam) = &spec.ipam {
+        body["IPAM"] = json!({"Driver": ipam.driver, "Options": ipam.options, "Config": ipam.configs});
+    }
+    body
+}

@@ -1,0 +1,238 @@
+//! Chooses which of Skep's objects go back to Docker, and adapts them. For example, Docker keeps a task with its volume only through a
+//! constraint, and lets only one service publish a port.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use skep_model::*;
+use skep_orchestrator::network::ingress;
+use skep_orchestrator::placement::stays_with_data;
+use skep_orchestrator::state::{ClusterState, has_ended, is_job, is_wanted, mode_of, node_name, replicas_of};
+use skep_orchestrator::{constraint, cron, imported};
+
+use super::named::{Named, Part};
+use super::only_skep;
+use super::scope::Scope;
+use crate::core::needs::has_host_data;
+use crate::core::notes::{Loss, Notes};
+use crate::core::old::OldSwarm;
+use crate::core::translate::node_named;
+
+#[derive(Default)]
+pub struct Wanted {
+    pub objects: Named,
+    /// The services that Docker would start although they have nothing to do now, each with the reason.
+    pub resting: BTreeMap<String, &'static str>,
+    /// The services that run, and whose tasks Docker does not replace after they have been stopped.
+    pub fragile: BTreeSet<String>,
+}
+
+impl Wanted {
+    /// `has` is what the Docker swarm has now.
+    pub fn new(
+        skep: &ClusterState,
+        docker: &OldSwarm,
+        has: &Named,
+        scope: &Scope,
+        notes: &mut Notes,
+    ) -> Wanted {
+        let mut objects = Named::of(skep);
+        let goes = |spec: &ServiceSpec| scope.has_service(spec) && !only_skep::is_service(spec);
+        objects.services.retain(|_, spec| goes(spec));
+        let used: BTreeSet<Part> = objects
+            .services
+            .values()
+            .flat_map(|spec| objects.parts(spec))
+            .collect();
+        objects.networks.retain(|name, network| {
+            let is_used = !network.spec.ingress && used.contains(&Part::Network(name.clone()));
+            is_used || scope.has_network(&network.spec)
+        });
+        objects.payloads.retain(|(kind, name), spec| {
+            used.contains(&Part::Payload(*kind, name.clone()))
+                || (scope.has_stack_of(&spec.labels) && !only_skep::is_payload(spec))
+        });
+        let mut wanted = Wanted {
+            objects,
+            ..Wanted::default()
+        };
+        for service in skep.services.values() {
+            if let Some(spec) = wanted.objects.services.get_mut(&service.spec.name) {
+                rename_nodes(skep, docker, spec);
+                keep_with_data(skep, docker, service, spec, notes);
+                wanted.classify(skep, service);
+            }
+        }
+        wanted.free_ports(notes);
+        wanted.free_subnets(has, scope, notes);
+        wanted
+    }
+
+    fn classify(&mut self, skep: &ClusterState, service: &Service) {
+        let spec = &service.spec;
+        let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
+        let is_live = tasks().any(|task| is_wanted(task) && !has_ended(task));
+        let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
+        let may_end = is_job(spec) || condition.is_some_and(|own| own != RestartCondition::Any);
+        let name = spec.name.clone();
+        if mode_of(spec) == "replicated" && replicas_of(spec) == 0 {
+            return;
+        }
+        if spec.labels.contains_key(cron::SCHEDULE) {
+            self.resting.insert(name, "Docker has no schedules");
+        } else if may_end && !is_live && tasks().next().is_some() {
+            self.resting.insert(name, "its tasks have finished");
+        } else if may_end && is_live && !is_job(spec) {
+            self.fragile.insert(name);
+        }
+    }
+
+    /// Services on different ingress addresses can publish the same port. The service without such an address keeps the port.
+    fn free_ports(&mut self, notes: &mut Notes) {
+        let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
+        specs.sort_by_key(|spec| spec.labels.contains_key(ingress::ADDRESS_LABEL));
+        let mut owners: BTreeMap<(u32, i32), String> = BTreeMap::new();
+        for spec in specs {
+            let Some(endpoint) = &mut spec.endpoint else {
+                continue;
+            };
+            endpoint.ports.retain(|port| {
+                if port.publish_mode() != PublishMode::Ingress || port.published_port == 0 {
+                    return true;
+                }
+                let owner = owners.entry((port.published_port, port.protocol));
+                let owner = owner.or_insert_with(|| spec.name.clone());
+                if *owner != spec.name {
+                    notes.leave_behind(
+                        Loss::Settings,
+                        format!(
+                            "service {}: it loses the port {}, which in Docker only {owner} can publish",
+                            spec.name, port.published_port
+                        ),
+                    );
+                }
+                *owner == spec.name
+            });
+        }
+    }
+
+    /// Both swarms choose subnets from the same pool. Docker accepts a network with a subnet that is taken, but never starts its tasks.
+    fn free_subnets(&mut self, has: &Named, scope: &Scope, notes: &mut Notes) {
+        let subnets = |network: &Network| -> Vec<IpNet> {
+            let configs = network
+                .spec
+                .subnets()
+                .iter()
+                .filter(|_| !network.spec.is_node_local());
+            configs.filter_map(|config| config.subnet.parse().ok()).collect()
+        };
+        let lasts = |network: &&Network| {
+            let is_removed = scope.removes && scope.has_network(&network.spec);
+            !is_removed && !self.objects.networks.contains_key(&network.spec.name)
+        };
+        let taken: Vec<IpNet> = has.networks.values().filter(lasts).flat_map(subnets).collect();
+        for (name, network) in &mut self.objects.networks {
+            let is_taken = |own: &IpNet| {
+                taken
+                    .iter()
+                    .any(|other| other.contains(own) || own.contains(other))
+            };
+            if let Some(subnet) = subnets(network).into_iter().find(is_taken) {
+                let text =
+                    format!("network {name}: it gets another subnet, because {subnet} is taken in Docker");
+                notes.differences.push(text);
+                network.spec.ipam.get_or_insert_default().configs.clear();
+            }
+        }
+    }
+}
+
+/// Docker's node for the same host. A host that has joined again has a new id.
+pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
+    let same = docker.nodes.iter().find(|own| own.id == node.id);
+    let named = node_named(docker, node_name(node));
+    let is_up = |own: &&Node| own.state() != NodeState::Down;
+    same.filter(is_up).or(named.filter(is_up)).or(same).or(named)
+}
+
+fn rename_nodes(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) {
+    let constraints = spec
+        .task
+        .placement
+        .iter_mut()
+        .flat_map(|own| &mut own.constraints);
+    for text in constraints.filter(|text| text.trim_start().starts_with("node.id")) {
+        let named = skep.nodes.values().find(|node| text.contains(&node.id));
+        if let Some((node, own)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
+            *text = text.replace(&node.id, &own.id);
+        }
+    }
+}
+
+/// Adds constraints that keep the service away from all hosts without its data.
+fn keep_with_data(
+    skep: &ClusterState,
+    docker: &OldSwarm,
+    service: &Service,
+    spec: &mut ServiceSpec,
+    notes: &mut Notes,
+) {
+    let has_data = stays_with_data(service) || has_host_data(spec) && !is_job(spec);
+    if !has_data || mode_of(spec).starts_with("global") {
+        return;
+    }
+    let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
+    let any_is_wanted = tasks().any(|task| is_wanted(task));
+    let nodes = tasks()
+        .filter(|task| is_wanted(task) || !any_is_wanted)
+        .filter_map(|task| {
+            let has_run = task.ran_at != 0;
+            let known = skep
+                .nodes
+                .get(if has_run { &task.node_id } else { &task.volume_node });
+            known.or_else(|| skep.nodes.get(imported::pinned_node(skep, task)?))
+        });
+    let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
+    // The constraints are checked against the labels that the nodes will have.
+    let asked = service
+        .spec
+        .task
+        .placement
+        .as_ref()
+        .map_or(&[][..], |own| &own.constraints);
+    let is_known = |own: &&Node| skep.nodes.values().any(|node| node_name(node) == node_name(own));
+    let all = skep.nodes.values().map(AsRef::as_ref);
+    let all = all.chain(docker.nodes.iter().filter(|own| !is_known(own)));
+    let fitting = all.filter(|node| constraint::unmet(asked, node).is_none());
+    let others: BTreeSet<&str> = fitting
+        .map(node_name)
+        .filter(|name| !with_data.contains(name))
+        .collect();
+    let added: Vec<String> = match Vec::from_iter(&with_data).as_slice() {
+        [] => return,
+        [_] if others.is_empty() => return,
+        [only] => vec![format!("node.hostname=={only}")],
+        _ => {
+            notes.doubt(Loss::Data, format!(
+                "service {}: its data is on several hosts, and Docker may start a task on the host of another task",
+                spec.name
+            ));
+            others
+                .iter()
+                .map(|name| format!("node.hostname!={name}"))
+                .collect()
+        }
+    };
+    if !added.is_empty() {
+        notes.differences.push(format!(
+            "service {}: it gets the constraint {}, which keeps it with its data. Put that into your stack file",
+            spec.name,
+            added.join(" and ")
+        ));
+        spec.task
+            .placement
+            .get_or_insert_default()
+            .constraints
+            .extend(added);
+    }
+}

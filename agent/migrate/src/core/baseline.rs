@@ -1,0 +1,268 @@
+//! Records which tasks ran before a migration, on which hosts and with which mounts. Compares that with what runs afterwards.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use skep_model::*;
+use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
+
+use super::inventory::{Inventory, TaskContainer};
+use super::needs::{has_host_data, is_global, varies};
+use super::old::{OldService, OldSwarm};
+use super::served::not_running_in_docker;
+
+/// The inventory of each host, by node id.
+pub type Inventories = BTreeMap<String, Inventory>;
+
+/// Contains no secrets.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Baseline {
+    /// By id.
+    services: BTreeMap<String, RunningService>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RunningService {
+    name: String,
+    spec_digest: String,
+    tasks: Vec<RunningTask>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RunningTask {
+    node_id: String,
+    /// The source of each mount, by its target.
+    mounts: BTreeMap<String, String>,
+}
+
+impl Baseline {
+    /// Records the running tasks of the services in `state`. An earlier record with more tasks stays unless the service has changed,
+    /// because the migration itself may have stopped these tasks.
+    pub fn update(&mut self, state: &ClusterState, hosts: &Inventories) {
+        let steady = state
+            .services
+            .values()
+            .filter(|service| !is_job(&service.spec) && service.cron.is_none());
+        for service in steady {
+            let now = RunningService {
+                name: service.spec.name.clone(),
+                spec_digest: spec_digest(&service.spec),
+                tasks: running(service, hosts, |_| true),
+            };
+            let earlier = self.services.get(&service.id);
+            if earlier.is_none_or(|earlier| {
+                earlier.spec_digest != now.spec_digest || earlier.tasks.len() <= now.tasks.len()
+            }) {
+                self.services.insert(service.id.clone(), now);
+            }
+        }
+    }
+
+    /// Forgets the services that a user has removed. `exists` gets a service's id.
+    pub fn retain(&mut self, exists: impl Fn(&String) -> bool) {
+        self.services.retain(|id, _| exists(id));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.services.is_empty()
+    }
+
+    /// One line for each task that does not run in Skep as it did before. Skips the services that a user has changed since.
+    pub fn differences(&self, skep: &ClusterState, hosts: &Inventories) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (id, before) in &self.services {
+            match skep.services.get(id) {
+                None => lines.push(format!("{}: the service is missing", before.name)),
+                Some(service) if spec_digest(&service.spec) != before.spec_digest => {}
+                Some(service) => lines.extend(compare(skep, service, &before.tasks, hosts)),
+            }
+        }
+        lines.sort();
+        lines
+    }
+
+    /// Why a service that ran does not run in Docker Swarm. Services are matched by name, because `undo` may give them new ids.
+    /// Without a record, the history of the Docker swarm says which services ran.
+    pub fn not_running_in_docker(&self, docker: &OldSwarm) -> Option<String> {
+        let has_run = |service: &OldService| match self.is_empty() {
+            true => docker
+                .tasks
+                .iter()
+                .any(|task| task.service_id == service.id && task.has_run()),
+            false => self
+                .services
+                .values()
+                .any(|before| before.name == service.spec.name && !before.tasks.is_empty()),
+        };
+        let wanted = docker
+            .services
+            .iter()
+            .filter(|service| is_global(&service.spec) || replicas_of(&service.spec) > 0);
+        let mut expected = wanted.filter(|service| has_run(service));
+        expected.find_map(|service| not_running_in_docker(docker, service, 0))
+    }
+}
+
+fn spec_digest(spec: &ServiceSpec) -> String {
+    STANDARD.encode(digest(&SHA256, &spec.encode_to_vec()))
+}
+
+/// Whether every task gets the same source for this mount. Skep replaces Docker's socket with its own.
+fn is_stable(mount: &Mount) -> bool {
+    !mount.source.is_empty() && !mount.source.ends_with(".sock") && !varies(mount)
+}
+
+/// At most as many tasks as the service asks for. An update can run more for a moment.
+fn running(
+    service: &Service,
+    hosts: &Inventories,
+    counts: impl Fn(&TaskContainer) -> bool,
+) -> Vec<RunningTask> {
+    let (spec, mut tasks) = (&service.spec, Vec::new());
+    let stable = spec.task.container.mounts.iter().filter(|mount| is_stable(mount));
+    let targets: Vec<&str> = stable.map(|mount| mount.target.trim_end_matches('/')).collect();
+    for (node_id, inventory) in hosts {
+        let own = inventory
+            .tasks
+            .iter()
+            .filter(|task| task.service_id == service.id);
+        for container in own.filter(|task| task.is_running && counts(task)) {
+            let (node_id, mut mounts) = (node_id.clone(), container.mounts.clone());
+            mounts.retain(|target, _| targets.contains(&target.as_str()));
+            tasks.push(RunningTask { node_id, mounts });
+        }
+    }
+    match is_global(spec) {
+        true => tasks.dedup_by(|a, b| a.node_id == b.node_id),
+        false => tasks.truncate(usize::try_from(replicas_of(spec)).unwrap_or(usize::MAX)),
+    }
+    tasks
+}
+
+fn compare(
+    skep: &ClusterState,
+    service: &Service,
+    before: &[RunningTask],
+    hosts: &Inventories,
+) -> Vec<String> {
+    let is_ready = |container: &TaskContainer| {
+        let task = skep.tasks.get(&container.task_id);
+        task.is_some_and(|task| task.status.state() == TaskState::Running && !task.status.unhealthy)
+    };
+    let mut after = running(service, hosts, is_ready);
+    let needs_host = has_host_data(&service.spec) || is_global(&service.spec);
+    let mut unmatched = Vec::new();
+    for task in before {
+        let is_same =
+            |now: &RunningTask| now.mounts == task.mounts && (!needs_host || now.node_id == task.node_id);
+        match after.iter().position(is_same) {
+            Some(index) => drop(after.remove(index)),
+            None => unmatched.push(task),
+        }
+    }
+    let line = |task: &RunningTask| {
+        let outcome = match after.pop() {
+            None => "does not run".to_string(),
+            Some(now) if now.mounts == task.mounts => {
+                format!("now runs on {}", skep.name_of_node(&now.node_id))
+            }
+            Some(now) => format!("now has the mounts {:?} instead of {:?}", now.mounts, task.mounts),
+        };
+        format!(
+            "{}: the task that ran on {} {outcome}",
+            service.spec.name,
+            skep.name_of_node(&task.node_id)
+        )
+    };
+    unmatched
+        .into_iter()
+        .skip(completed(skep, service))
+        .map(line)
+        .collect()
+}
+
+/// The number of tasks that have completed since the migration, and that the restart policy does not replace.
+fn completed(skep: &ClusterState, service: &Service) -> usize {
+    let policy = service.spec.task.restart.as_ref();
+    let may_end = policy.is_some_and(|policy| policy.condition() != RestartCondition::Any);
+    let tasks = skep.tasks.by(By::Service, &service.id);
+    tasks
+        .filter(|task| may_end && task.startup_until != 0 && task.status.state() == TaskState::Complete)
+        .count()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// The service `db` with one running task `t`.
+    fn state(source: &str) -> ClusterState {
+        let (mut state, mut service, mut task) =
+            (ClusterState::default(), Service::default(), Task::default());
+        (service.id, service.spec.name, task.id) = ("db".into(), "db".into(), "t".into());
+        service.spec.task.container.mounts.push(Mount {
+            source: source.into(),
+            target: "/data/".into(),
+            ..Mount::default()
+        });
+        task.status.set_state(TaskState::Running);
+        state.services.insert("db".into(), Arc::new(service));
+        state.tasks.insert("t".into(), Arc::new(task));
+        state
+    }
+
+    fn on(node_id: &str, task_id: &str, source: &str) -> Inventories {
+        let tasks = vec![TaskContainer {
+            task_id: task_id.into(),
+            service_id: "db".into(),
+            is_running: true,
+            mounts: [("/data".into(), source.into())].into(),
+            ..TaskContainer::default()
+        }];
+        let inventory = Inventory {
+            tasks,
+            ..Inventory::default()
+        };
+        [(node_id.into(), inventory)].into()
+    }
+
+    #[test]
+    fn the_state_the_host_and_the_mounts_of_a_task_are_compared() {
+        let (skep, mut baseline) = (state("/srv"), Baseline::default());
+        baseline.update(&skep, &on("a", "old", "/srv"));
+        // A repeated command finds the tasks stopped.
+        baseline.update(&skep, &Inventories::new());
+        let said = |skep: &ClusterState, hosts: Inventories| baseline.differences(skep, &hosts).concat();
+        assert_eq!(said(&skep, on("a", "t", "/srv")), "");
+        assert_eq!(
+            said(&skep, on("b", "t", "/srv")),
+            "db: the task that ran on a now runs on b"
+        );
+        assert_eq!(
+            said(&skep, on("a", "starting", "/srv")),
+            "db: the task that ran on a does not run"
+        );
+        assert!(said(&skep, on("a", "t", "/other")).contains("now has the mounts"));
+        assert_eq!(
+            said(&ClusterState::default(), Inventories::new()),
+            "db: the service is missing"
+        );
+        assert_eq!(said(&state("/deployed"), on("b", "t", "/deployed")), "");
+    }
+
+    #[test]
+    fn a_task_without_data_may_change_its_host() {
+        let (skep, mut baseline) = (state("/run/docker.sock"), Baseline::default());
+        baseline.update(&skep, &on("a", "old", "/run/docker.sock"));
+        assert_eq!(
+            baseline.differences(&skep, &on("b", "t", "/run/skep/docker.sock")),
+            [""; 0]
+        );
+    }
+}

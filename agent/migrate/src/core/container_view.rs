@@ -1,0 +1,202 @@
+//! Finds services and host rules that depend on something that containers see differently under Skep. `skep migrate plan` lists them.
+//! The notes never quote an environment variable or an argument, because these may hold secrets.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_model::*;
+use skep_orchestrator::state::{ClusterState, networks_of};
+
+use super::firewall::host::HostRules;
+
+pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for service in state.services.values() {
+        notes.extend(of_service(state, service).map(|text| format!("service {}: {text}", service.spec.name)));
+    }
+    for host in hosts {
+        notes.extend(
+            of_host(host)
+                .iter()
+                .map(|text| format!("host {}: {text}", host.host)),
+        );
+    }
+    notes.sort();
+    notes
+}
+
+fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &'static str> {
+    let container = &service.spec.task.container;
+    let is_overlay = |id: &String| {
+        state
+            .networks
+            .get(id)
+            .is_some_and(|network| !network.spec.is_node_local())
+    };
+    let networks = networks_of(&service.spec);
+    let overlays = networks.iter().filter(|asked| is_overlay(&asked.target)).count();
+    let has_local_network = overlays < networks.len();
+    let in_mesh = service
+        .ports
+        .iter()
+        .any(|port| port.publish_mode() == PublishMode::Ingress);
+    // In Swarm, the interface on docker_gwbridge makes one more.
+    let last_interface = format!("eth{}", overlays + usize::from(in_mesh));
+    let words = words(container);
+    let addresses: Vec<IpAddr> = words.iter().filter_map(|word| word.parse().ok()).collect();
+    let ingress = state.ingress().into_iter().flat_map(|network| &network.ipam);
+    let mut ingress = ingress.filter_map(|ipam| ipam.subnet.parse::<IpNet>().ok());
+    let may_route = container
+        .capability_add
+        .iter()
+        .any(|name| name.to_uppercase().ends_with("NET_ADMIN") || name.eq_ignore_ascii_case("ALL"));
+    let checks = [
+        (
+            overlays > 0 && may_route,
+            "it has NET_ADMIN. If it routes for other networks without masquerading, list them in the label skep.network.sources",
+        ),
+        (
+            (overlays > 0 || in_mesh)
+                && !has_local_network
+                && words
+                    .iter()
+                    .flat_map(|word| word.split('.'))
+                    .any(|part| part == last_interface),
+            "its settings name an interface that will not exist, because containers have none on docker_gwbridge",
+        ),
+        (
+            overlays > 0
+                && (addresses.iter().any(IpAddr::is_multicast)
+                    || words.iter().any(|word| word.contains("multicast"))),
+            "its settings mention multicast, which overlay networks do not carry, even within one node",
+        ),
+        (
+            in_mesh && ingress.any(|subnet| addresses.iter().any(|address| subnet.contains(address))),
+            "its settings name an address of the ingress network, but clients will come from their own addresses",
+        ),
+        (
+            in_mesh && has_local_network,
+            "its tasks will not start, because they are on a node-local network and in the routing mesh. Publish its ports with mode=host",
+        ),
+        (
+            overlays > 0 && service.ports.iter().any(|port| port.protocol() == Protocol::Sctp),
+            "its SCTP ports cannot be published on overlay networks",
+        ),
+    ];
+    checks
+        .into_iter()
+        .filter_map(|(applies, text)| applies.then_some(text))
+}
+
+/// The names and IPv4 addresses in the container's command, environment and sysctls, in lower case.
+fn words(container: &ContainerSpec) -> Vec<String> {
+    let texts = [&container.command, &container.args, &container.env]
+        .into_iter()
+        .flatten()
+        .chain(container.sysctls.keys());
+    let words = texts.flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
+    words.map(str::to_lowercase).collect()
+}
+
+fn of_host(host: &HostRules) -> Vec<String> {
+    let subnets = gwbridge_subnets(&host.v4.routes);
+    let filters = host.v4.filters.iter().flat_map(|saved| saved.lines());
+    let forwarding = filters.filter(|rule| rule.starts_with("-A DOCKER-USER "));
+    let nat = host
+        .nat
+        .lines()
+        .filter(|rule| rule.starts_with("-A POSTROUTING ") && rule.contains("-j SNAT"));
+    let rules = forwarding
+        .chain(nat)
+        .filter(|rule| matches_outgoing(rule, &subnets));
+    let mut notes: Vec<String> = rules
+        .map(|rule| format!("outgoing connections will come from interfaces skep+ and overlay addresses, and no longer match: {rule}"))
+        .collect();
+    for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
+        if host.dockerd_flags.contains(flag) {
+            notes.push(format!(
+                "dockerd {flag} will not apply to tasks: move it to /etc/docker/daemon.json"
+            ));
+        }
+    }
+    if !gwbridge_subnets(&host.v6.routes).is_empty() {
+        notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers will reach the outside by IPv6 only from overlay networks that have IPv6"));
+    }
+    notes
+}
+
+fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
+    let subnet = |route: &str| match route.split_whitespace().collect::<Vec<_>>()[..] {
+        [subnet, "dev", GATEWAY_BRIDGE, ..] if !subnet.starts_with("fe80:") => subnet.parse::<IpNet>().ok(),
+        _ => None,
+    };
+    routes
+        .lines()
+        .filter_map(subnet)
+        .filter(|subnet| !subnet.addr().is_multicast())
+        .collect()
+}
+
+/// Whether the rule restricts or translates packets from `docker_gwbridge`. Skep accepts outgoing packets itself.
+fn matches_outgoing(rule: &str, subnets: &[IpNet]) -> bool {
+    let words: Vec<&str> = rule.split_whitespace().collect();
+    let is_from_bridge = words.windows(3).any(|words| match *words {
+        ["!", ..] => false,
+        [_, "-i", interface] => interface == GATEWAY_BRIDGE,
+        [_, "-s", source] => source.parse().is_ok_and(|source: IpNet| {
+            subnets
+                .iter()
+                .any(|subnet| subnet.contains(&source) || source.contains(subnet))
+        }),
+        _ => false,
+    });
+    is_from_bridge && !matches!(words.last(), Some(&("ACCEPT" | "RETURN")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn services_that_depend_on_a_difference_are_named() {
+        let notes = |env: &str, capability: &str| {
+            let mut state = ClusterState::default();
+            let network = Network {
+                id: "app".into(),
+                ..Network::default()
+            };
+            state.networks.insert("app".into(), Arc::new(network));
+            let mut service = Service::default();
+            service.spec.task.networks = vec![Default::default()];
+            service.spec.task.networks[0].target = "app".into();
+            service.spec.task.container.env = vec![env.into()];
+            service.spec.task.container.capability_add = vec![capability.into()];
+            of_service(&state, &service).collect::<String>()
+        };
+        assert_eq!(notes("BIND=eth0", "CAP_CHOWN"), "");
+        assert!(notes("WG_DEVICE=eth1", "").contains("interface"));
+        assert!(notes("GROUP=239.1.2.3:5000", "").contains("multicast"));
+        assert!(notes("", "CAP_NET_ADMIN").contains("skep.network.sources"));
+    }
+
+    #[test]
+    fn host_settings_that_stop_working_are_named() {
+        let mut host = HostRules::default();
+        host.v4.routes = "172.18.0.0/16 dev docker_gwbridge proto kernel".into();
+        host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
+        host.v4.filters = vec![
+            "-A DOCKER-USER ! -i docker_gwbridge -j DROP\n-A DOCKER-USER -s 172.16.0.0/12 -j RETURN".into(),
+        ];
+        assert!(of_host(&host).is_empty());
+        host.v4
+            .filters
+            .push("-A DOCKER-USER -d 169.254.169.254/32 -i docker_gwbridge -j DROP".into());
+        host.nat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7".into();
+        host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
+        host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
+        assert_eq!(of_host(&host).len(), 4);
+    }
+}

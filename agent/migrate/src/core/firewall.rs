@@ -1,0 +1,305 @@
+//! Translates the rules in the iptables chain `DOCKER-USER` into values of `skep.ingress.allow`, and parses the option `--allow`.
+//!
+//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the migration would open that port.
+//! [`rule`] reads single rules, and [`host`] follows packets through the rules of one host. This file combines ports and hosts. Where
+//! one list cannot do what the rules did, the user must answer with `--allow`.
+
+pub mod host;
+pub mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
+use skep_model::{PortConfig, Protocol, PublishMode, Word};
+use skep_orchestrator::network::allow;
+use skep_orchestrator::state::{networks_of, uses_ingress};
+
+use self::host::{Filter, Port};
+pub use self::host::{HostRules, Listings};
+use skep_network::core::clients::{Clients, NOBODY};
+
+use super::old::{OldService, OldSwarm};
+
+/// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Allowed {
+    /// `None`: all services that are not named.
+    pub service: Option<String>,
+    /// A valid value of the label `skep.ingress.allow`.
+    pub networks: String,
+}
+
+impl FromStr for Allowed {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Allowed, String> {
+        let (service, networks) = match text.split_once('=') {
+            Some((service, networks)) => (Some(service.to_string()), networks),
+            None => (None, text),
+        };
+        allow::parse(networks)?;
+        let networks = networks.to_string();
+        Ok(Allowed { service, networks })
+    }
+}
+
+/// What becomes of the rules of all hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Firewall {
+    /// The labels to set, including the user's. A later entry overrides an earlier one.
+    pub allowed: Vec<Allowed>,
+    /// The rules in `DOCKER-USER`, below the name of their host. Empty if no rule can stop a packet.
+    pub rules: Vec<String>,
+    /// Lines for the plan about each service whose rules cannot be translated. The move must not begin while there are any.
+    pub unanswered: Vec<String>,
+}
+
+/// Whether a rule in the host's chain `DOCKER-USER` can stop a packet.
+pub fn has_rules(host: &HostRules) -> bool {
+    !Host::read(host).lines().is_empty()
+}
+
+/// Combines the rules of `hosts` with the user's `answers`. No service becomes more open than it was on any host, unless an answer
+/// says so. An answer without a service replaces the whole translation.
+///
+/// The swarm's default admits only clients that all services admit, because a service that is made again has no label.
+pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Firewall {
+    let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
+    let mut firewall = Firewall {
+        rules: hosts.iter().flat_map(Host::lines).collect(),
+        ..Firewall::default()
+    };
+    let answer = |service: Option<&str>| {
+        answers
+            .iter()
+            .rfind(|answer| answer.service.as_deref() == service)
+    };
+    if !firewall.rules.is_empty() && answer(None).is_none() {
+        let new_port = Port {
+            protocol: "tcp",
+            published: None,
+            target: None,
+            bridge: Some(GATEWAY_BRIDGE),
+        };
+        let mut default = Verdict::of(&hosts, &[(String::new(), new_port)]).clients;
+        let mut services = Vec::from_iter(old.services.iter().filter(|service| !service.ports.is_empty()));
+        services.sort_by_key(|service| &service.spec.name);
+        for service in services {
+            let name = &service.spec.name;
+            let own = service.spec.labels.get(allow::LABEL);
+            let clients = match answer(Some(name.as_str())) {
+                Some(answer) => Clients::allowed_by(&allow::parse(&answer.networks).unwrap_or_default()),
+                // The label is in the service's stack file already.
+                None if own.is_some_and(|label| allow::parse(label).is_ok()) => continue,
+                None => firewall.translate(old, &hosts, service),
+            };
+            default = default.and(&clients);
+        }
+        if default != Clients::all() {
+            firewall.allow(None, &default);
+        } else if hosts.len() == 1 {
+            // Several hosts move in steps. There, an open service needs its label, because an earlier step may have set a default.
+            firewall.allowed.clear();
+        }
+    }
+    firewall.allowed.extend_from_slice(answers);
+    firewall
+}
+
+impl Firewall {
+    /// Adds the label of `service`, and the question about it if there is one. Returns who may connect.
+    fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> Clients {
+        let name = &service.spec.name;
+        let Verdict { clients, mut reasons } = Verdict::of(hosts, &ports_of(old, service));
+        let cannot_limit = |port: &&PortConfig| port.published_port == 0 || port.protocol() == Protocol::Sctp;
+        if let Some(port) = service
+            .ports
+            .iter()
+            .find(cannot_limit)
+            .filter(|_| clients != Clients::all())
+        {
+            reasons.push(format!("Skep cannot limit port {}", port_name(port)));
+        }
+        if let Err(reason) = allow::parse(&clients.label()) {
+            reasons.push(reason);
+        }
+        let label = self.allow(Some(name.as_str()), &clients);
+        if !reasons.is_empty() {
+            self.unanswered.push(format!("{name}:"));
+            self.unanswered
+                .extend(reasons.iter().map(|reason| format!("  {reason}")));
+            self.unanswered.push(format!(
+                "  Say who may connect. This answer opens nothing, but may lock clients out: --allow {name}={label}"
+            ));
+        }
+        clients
+    }
+
+    /// Adds a label, and returns its value. A list that is too long for a label admits nobody.
+    fn allow(&mut self, service: Option<&str>, clients: &Clients) -> String {
+        let label = Some(clients.label()).filter(|label| allow::parse(label).is_ok());
+        let networks = label.unwrap_or_else(|| NOBODY.to_string());
+        self.allowed.push(Allowed {
+            service: service.map(String::from),
+            networks: networks.clone(),
+        });
+        networks
+    }
+
+    /// Lines for the plan: the rules, and the labels that take their place.
+    pub fn lines(&self) -> Vec<String> {
+        let labels = self
+            .allowed
+            .iter()
+            .map(|allowed| (allowed.service.as_deref(), allowed.networks.as_str()));
+        let labels: BTreeMap<Option<&str>, &str> = labels.collect();
+        let mut lines = self.rules.clone();
+        for (service, networks) in &labels {
+            let remark = if *networks == NOBODY {
+                " (only the swarm itself)"
+            } else {
+                ""
+            };
+            let subject = service.unwrap_or("the default for all services");
+            lines.push(format!("{subject}: {}={networks}{remark}", allow::LABEL));
+        }
+        let default = labels.get(&None).copied().unwrap_or(allow::ALL);
+        if labels.values().any(|networks| *networks != default) {
+            lines.push(
+                "Deployments keep these labels, but a service that is removed and made again gets the default: put them into your stack files.".to_string(),
+            );
+        }
+        if labels.is_empty() && !lines.is_empty() {
+            lines.push("These rules close no published port.".to_string());
+        }
+        lines
+    }
+}
+
+struct Host<'a> {
+    name: &'a str,
+    v4: Filter,
+    v6: Filter,
+}
+
+impl Host<'_> {
+    fn read(rules: &HostRules) -> Host<'_> {
+        Host {
+            name: &rules.host,
+            v4: Filter::read(&rules.v4, &rules.nat, Clients::all_v4()),
+            v6: Filter::read(&rules.v6, "", Clients::all_v6()),
+        }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (program, filter) in [("iptables", &self.v4), ("ip6tables", &self.v6)] {
+            let rules = filter.rules();
+            lines.extend((!rules.is_empty()).then(|| format!("{program} on {}:", self.name)));
+            lines.extend(rules.iter().map(|rule| format!("  {rule}")));
+        }
+        lines
+    }
+}
+
+/// Who gets through to all ports of a service on all hosts.
+struct Verdict {
+    clients: Clients,
+    /// Why `clients` may lock somebody out.
+    reasons: Vec<String>,
+}
+
+impl Verdict {
+    /// Docker Swarm's routing mesh has no IPv6, so differences in IPv6 raise no question.
+    fn of(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
+        let (mut v4, mut v6) = (Clients::all_v4(), Clients::all_v6());
+        let mut reasons = Vec::new();
+        let mut places: BTreeMap<Clients, BTreeMap<&str, BTreeSet<&str>>> = BTreeMap::new();
+        for host in hosts {
+            let mut doubtful = BTreeSet::new();
+            for (name, port) in ports {
+                let passage = host.v4.passage(*port);
+                v4 = v4.and(&passage.clients);
+                v6 = v6.and(&host.v6.passage(*port).clients);
+                doubtful.extend(passage.doubtful);
+                let place = places.entry(passage.clients).or_default();
+                place.entry(name.as_str()).or_default().insert(host.name);
+            }
+            let reason = |rule: &String| {
+                format!(
+                    "an allow list cannot do what this rule on {} does: {rule}",
+                    host.name
+                )
+            };
+            reasons.extend(doubtful.iter().map(reason));
+        }
+        if places.len() > 1 {
+            reasons.push("a service has one list for all ports and hosts, but its rules differ:".to_string());
+            for (clients, ports) in &places {
+                let admitted = match clients {
+                    _ if clients.is_empty() => "nobody".to_string(),
+                    _ if *clients == Clients::all_v4() => "everybody".to_string(),
+                    _ => clients.label(),
+                };
+                for (port, hosts) in ports {
+                    let hosts = Vec::from_iter(hosts.iter().copied()).join(", ");
+                    reasons.push(format!("  {port} on {hosts} admits {admitted}"));
+                }
+            }
+        }
+        // Whoever limits IPv4 and has no rule for IPv6 does not mean to admit all of IPv6.
+        if v4 != Clients::all_v4() && v6 == Clients::all_v6() {
+            v6 = Clients::default();
+        }
+        Verdict {
+            clients: v4.or(&v6),
+            reasons,
+        }
+    }
+}
+
+/// The ports of `service` whose packets pass through `DOCKER-USER`, each with its name.
+fn ports_of(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)> {
+    let asked = networks_of(&service.spec);
+    let is_used = |id: &String| asked.iter().any(|network| network.target == *id);
+    let networks = Vec::from_iter(old.networks.iter().filter(|network| is_used(&network.id)));
+    if networks.iter().any(|network| network.spec.name == "host") {
+        return Vec::new();
+    }
+    let tasks_bridge = match networks.iter().any(|network| network.spec.is_node_local()) {
+        true => None,
+        false if networks.is_empty() && !uses_ingress(&service.ports) => Some(DEFAULT_BRIDGE),
+        false => Some(GATEWAY_BRIDGE),
+    };
+    let port = |config: &PortConfig| {
+        let is_in_mesh = config.publish_mode() == PublishMode::Ingress;
+        let port = Port {
+            protocol: config.protocol().word(),
+            published: u16::try_from(config.published_port)
+                .ok()
+                .filter(|number| *number != 0),
+            target: u16::try_from(config.target_port).ok().filter(|_| !is_in_mesh),
+            bridge: if is_in_mesh {
+                Some(GATEWAY_BRIDGE)
+            } else {
+                tasks_bridge
+            },
+        };
+        (port_name(config), port)
+    };
+    service.ports.iter().map(port).collect()
+}
+
+fn port_name(port: &PortConfig) -> String {
+    match port.published_port {
+        0 => format!(
+            "{}/{} (published on any free port)",
+            port.target_port,
+            port.protocol().word()
+        ),
+        number => format!("{number}/{}", port.protocol().word()),
+    }
+}

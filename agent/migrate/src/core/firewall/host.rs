@@ -1,0 +1,255 @@
+//! Finds the clients that one host's chain `DOCKER-USER` lets through to a published port.
+//!
+//! An allow list knows no interfaces. So a client counts as arriving on the interface through which the host would answer it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use skep_host::core::iptables::is_dockers;
+use skep_network::core::clients::Clients;
+
+use super::rule::{self, Action, Chains, Fit, Packet, addresses};
+
+const CHAIN: &str = "DOCKER-USER";
+/// The kernel refuses deeper jumps (NFT_JUMP_STACK_SIZE), and loops.
+const DEPTH: usize = 16;
+
+/// What the commands on one host print.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRules {
+    /// The host's name, for the plan.
+    pub host: String,
+    pub v4: Listings,
+    pub v6: Listings,
+    /// The output of `iptables-save -t nat`.
+    pub nat: String,
+    /// The names of the options on the command line of dockerd.
+    pub dockerd_flags: BTreeSet<String>,
+}
+
+/// The listings of one address family.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listings {
+    /// The output of `iptables-save -t filter`, once for each variant of iptables that is in use.
+    pub filters: Vec<String>,
+    /// The output of `ip -oneline route show table all`.
+    pub routes: String,
+}
+
+/// A published port, and the way that Docker gives its packets.
+#[derive(Clone, Copy, Debug)]
+pub struct Port<'a> {
+    pub protocol: &'a str,
+    /// `None` stands for a port that no rule names.
+    pub published: Option<u16>,
+    /// The container's port in host mode. `None` in the routing mesh, where the packet keeps its port.
+    pub target: Option<u16>,
+    /// The bridge behind which the port lies, if that is known.
+    pub bridge: Option<&'a str>,
+}
+
+/// Who gets through.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Passage {
+    /// The clients that get through whatever the `doubtful` rules do.
+    pub clients: Clients,
+    /// The rules that cannot be translated and change the result. Empty if `clients` is exact.
+    pub doubtful: BTreeSet<String>,
+}
+
+/// One address family of one host, ready for questions.
+pub struct Filter {
+    all: Clients,
+    tables: Vec<Chains>,
+    /// The clients behind each interface. With several equal routes, a client is behind several interfaces.
+    behind: BTreeMap<String, Clients>,
+    own_addresses: BTreeMap<String, Clients>,
+    bridges: BTreeMap<String, Clients>,
+    /// The address of the routing mesh on the gateway bridge.
+    mesh: Option<Clients>,
+}
+
+impl Filter {
+    /// `all` has all addresses of the family.
+    pub fn read(listings: &Listings, nat: &str, all: Clients) -> Filter {
+        let ingress = nat.lines().filter(|line| line.starts_with("-A DOCKER-INGRESS "));
+        let mut destinations =
+            ingress.filter_map(|line| line.split_once("--to-destination ")?.1.split(':').next());
+        let mut filter = Filter {
+            all,
+            tables: listings.filters.iter().map(|saved| rule::chains(saved)).collect(),
+            behind: BTreeMap::new(),
+            own_addresses: BTreeMap::new(),
+            bridges: BTreeMap::new(),
+            mesh: destinations.find_map(addresses),
+        };
+        filter.read_routes(&listings.routes);
+        filter
+    }
+
+    fn read_routes(&mut self, routes: &str) {
+        let add = |sets: &mut BTreeMap<String, Clients>, interface: &str, more: &Clients| {
+            let set = sets.entry(interface.to_string()).or_default();
+            *set = set.or(more);
+        };
+        let mut by_length: BTreeMap<Reverse<u8>, Vec<(&str, Clients)>> = BTreeMap::new();
+        for line in routes.lines() {
+            let words: Vec<&str> = line.split_whitespace().collect();
+            let (is_local, network) = match words.as_slice() {
+                ["default", ..] => (false, Some(self.all.clone())),
+                ["local", address, ..] => (true, addresses(address)),
+                // Routes such as `broadcast ...` and `unreachable ...` begin with no address.
+                [network, ..] => (false, addresses(network)),
+                [] => continue,
+            };
+            let Some(network) = network else { continue };
+            let length = network.networks().first().map_or(0, IpNet::prefix_len);
+            for interface in words
+                .windows(2)
+                .filter(|pair| pair[0] == "dev")
+                .map(|pair| pair[1])
+            {
+                match (is_local, is_dockers(interface)) {
+                    _ if interface == "lo"
+                        || interface.starts_with("veth")
+                        || interface.starts_with("skep") => {}
+                    (true, _) => add(&mut self.own_addresses, interface, &network),
+                    (false, true) => add(&mut self.bridges, interface, &network),
+                    (false, false) => by_length
+                        .entry(Reverse(length))
+                        .or_default()
+                        .push((interface, network.clone())),
+                }
+            }
+        }
+        let mut unrouted = self.all.clone();
+        for routes in by_length.values() {
+            for (interface, network) in routes {
+                add(&mut self.behind, interface, &network.and(&unrouted));
+            }
+            unrouted = routes
+                .iter()
+                .fold(unrouted, |rest, (_, network)| rest.without(network));
+        }
+        // The host may get a route to the other clients later, through any interface.
+        for clients in self.behind.values_mut() {
+            *clients = clients.or(&unrouted);
+        }
+    }
+
+    /// The rules of `DOCKER-USER` itself. The list is empty if none of them can stop a packet.
+    pub fn rules(&self) -> Vec<&str> {
+        let rules = self
+            .tables
+            .iter()
+            .filter_map(|chains| chains.get(CHAIN))
+            .flatten();
+        let rules = Vec::from_iter(rules);
+        match rules
+            .iter()
+            .all(|rule| matches!(rule.action, Action::Accept | Action::Return))
+        {
+            true => Vec::new(),
+            false => rules.iter().map(|rule| rule.text.as_str()).collect(),
+        }
+    }
+
+    pub fn passage(&self, port: Port<'_>) -> Passage {
+        let mut doubtful = BTreeSet::new();
+        let (mut least, mut most) = (self.all.clone(), self.all.clone());
+        let bridge = port.bridge.and_then(|bridge| self.bridges.get(bridge));
+        let destination = self.mesh.as_ref().filter(|_| port.target.is_none()).or(bridge);
+        for (interface, behind) in &self.behind {
+            let packet = Packet {
+                protocol: port.protocol,
+                dialed_port: port.published,
+                port: port.target.or(port.published),
+                dialed: self.own_addresses.get(interface).cloned().unwrap_or_default(),
+                destination: destination.cloned().unwrap_or_default(),
+                from_interface: interface,
+                to_interface: port.bridge,
+            };
+            for chains in &self.tables {
+                for (is_strict, through) in [(true, &mut least), (false, &mut most)] {
+                    let mut walk = Walk {
+                        chains,
+                        packet: &packet,
+                        is_strict,
+                        doubtful: &mut doubtful,
+                    };
+                    let passed = walk.chain(CHAIN, &Clients::all(), DEPTH);
+                    *through = through.without(&behind.without(&passed));
+                }
+            }
+        }
+        // Without a route, nothing says what the rules do.
+        if self.behind.is_empty() && !self.rules().is_empty() {
+            doubtful.extend(self.rules().into_iter().map(String::from));
+            least = Clients::default();
+        }
+        if least == most {
+            doubtful.clear();
+        }
+        Passage {
+            clients: least,
+            doubtful,
+        }
+    }
+}
+
+/// Follows a packet through the chains, for all source addresses at once.
+struct Walk<'a> {
+    chains: &'a Chains,
+    packet: &'a Packet<'a>,
+    /// Whether a rule that may or may not match is read against the client.
+    is_strict: bool,
+    doubtful: &'a mut BTreeSet<String>,
+}
+
+impl Walk<'_> {
+    /// Returns the clients that get through in the end. `after` are those that get through once the chain has returned.
+    fn chain(&mut self, name: &str, after: &Clients, depth: usize) -> Clients {
+        let (chains, mut through) = (self.chains, after.clone());
+        // Each rule overrides the rules below it.
+        for rule in chains.get(name).into_iter().flatten().rev() {
+            let (sources, mut fit) = rule.matches(self.packet);
+            if fit == Fit::No || (fit == Fit::Unusual && !self.is_strict) {
+                continue;
+            }
+            let if_matched = match &rule.action {
+                Action::Accept => Clients::all(),
+                Action::Drop => Clients::default(),
+                Action::Return => after.clone(),
+                Action::Jump(to) if depth > 0 && chains.contains_key(to) => {
+                    self.chain(to, &through, depth - 1)
+                }
+                Action::Goto(to) if depth > 0 && chains.contains_key(to) => self.chain(to, after, depth - 1),
+                Action::Jump(_) | Action::Goto(_) => {
+                    fit = fit.min(Fit::Maybe);
+                    if self.is_strict {
+                        Clients::default()
+                    } else {
+                        Clients::all()
+                    }
+                }
+            };
+            let matched = through.without(&sources).or(&if_matched.and(&sources));
+            if fit == Fit::Yes {
+                through = matched;
+                continue;
+            }
+            let assumed = if self.is_strict {
+                through.and(&matched)
+            } else {
+                through.or(&matched)
+            };
+            if assumed != through {
+                self.doubtful.insert(rule.text.clone());
+            }
+            through = assumed;
+        }
+        through
+    }
+}

@@ -1,0 +1,71 @@
+//! Finds the groups of stacks and services that must move together. The overlay networks of Docker Swarm and of Skep are not
+//! connected, so services that share a network must run on the same side.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use skep_orchestrator::state::{ClusterState, networks_of};
+
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+/// Stacks, and services outside of stacks, that are connected through overlay networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    /// Such as `stack shop` and `service web`.
+    pub members: BTreeSet<String>,
+    /// The names of the overlay networks.
+    pub networks: BTreeSet<String>,
+    /// The ids of the services.
+    pub services: BTreeSet<String>,
+}
+
+impl Group {
+    pub fn title(&self) -> String {
+        join(&self.members)
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        match self.networks.is_empty() {
+            true => write!(out, "{}", self.title()),
+            false => write!(out, "{} (on {})", self.title(), join(&self.networks)),
+        }
+    }
+}
+
+fn join(names: &BTreeSet<String>) -> String {
+    Vec::from_iter(names.iter().map(String::as_str)).join(", ")
+}
+
+/// Every service is in exactly one group. The groups are sorted by their members.
+pub fn groups(state: &ClusterState) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for service in state.services.values() {
+        let member = match service.spec.labels.get(STACK_LABEL) {
+            Some(stack) => format!("stack {stack}"),
+            None => format!("service {}", service.spec.name),
+        };
+        let networks = networks_of(&service.spec)
+            .iter()
+            .filter_map(|asked| state.networks.get(&asked.target));
+        let overlays = networks.filter(|network| !network.spec.is_node_local());
+        let mut own = Group {
+            members: BTreeSet::from([member]),
+            networks: overlays.map(|network| network.spec.name.clone()).collect(),
+            services: BTreeSet::from([service.id.clone()]),
+        };
+        let touches = |other: &mut Group| {
+            !other.members.is_disjoint(&own.members) || !other.networks.is_disjoint(&own.networks)
+        };
+        let touched: Vec<Group> = groups.extract_if(.., touches).collect();
+        for other in touched {
+            own.members.extend(other.members);
+            own.networks.extend(other.networks);
+            own.services.extend(other.services);
+        }
+        groups.push(own);
+    }
+    groups.sort();
+    groups
+}

@@ -1,0 +1,191 @@
+//! Makes the commands that bring services of the translated old swarm into a running Skep swarm, with the networks, secrets and configs
+//! that they need. All objects keep their ids. The commands are tried on a copy of Skep's state, so that a refusal is known before the
+//! services stop in Docker Swarm.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::payload::references;
+use skep_orchestrator::state::{ClusterState, networks_of};
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    #[error(
+        "the service {0} is in both Docker Swarm and Skep, because somebody has deployed it on the wrong side. Remove the copy that was \
+         deployed last"
+    )]
+    OnBothSides(String),
+    #[error("Skep's swarm refuses the {what}: {reason}")]
+    Refused { what: String, reason: String },
+}
+
+/// What to import besides the services.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rest {
+    /// Only what the services need.
+    Needed,
+    /// Also networks, secrets and configs that no service needs.
+    All,
+}
+
+#[derive(Default)]
+pub struct Import {
+    pub changes: Vec<Change>,
+    /// Why objects that no service needs were left out.
+    pub left_out: Vec<String>,
+}
+
+/// The swarm with which the first host starts. The swarm has all networks, so that no new network takes one of their subnets.
+pub fn without_services(state: &ClusterState) -> ClusterState {
+    let mut state = state.clone();
+    state.services.clear();
+    state.tasks.clear();
+    state.secrets.clear();
+    state.configs.clear();
+    state
+}
+
+/// Copies these services with their tasks from `from`, in place of those that `state` has. Adds the networks, secrets and configs
+/// that the services need. The result is only for [`import`] and for the way back: its addresses may clash.
+pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeSet<String>) {
+    for service in ids.iter().filter_map(|id| from.services.get(id)) {
+        state.services.insert(service.id.clone(), service.clone());
+        state.tasks.retain(|_, task| task.service_id != service.id);
+        let tasks = from
+            .tasks
+            .iter()
+            .filter(|(_, task)| task.service_id == service.id);
+        state
+            .tasks
+            .extend(tasks.map(|(id, task)| (id.clone(), task.clone())));
+        for id in needed_by(&service.spec) {
+            state
+                .networks
+                .extend(from.networks.get(id).map(|found| (id.clone(), found.clone())));
+            state
+                .secrets
+                .extend(from.secrets.get(id).map(|found| (id.clone(), found.clone())));
+            state
+                .configs
+                .extend(from.configs.get(id).map(|found| (id.clone(), found.clone())));
+        }
+    }
+}
+
+fn needed_by(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+    let networks = networks_of(spec).iter().map(|network| &network.target);
+    networks.chain(references(&spec.task.container).map(|(_, reference)| &reference.id))
+}
+
+/// The names of the services that both swarms have under different ids. The move keeps ids, so somebody has deployed such a service on
+/// the wrong side.
+pub fn on_wrong_side(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
+    let services = old.services.values().filter(|service| {
+        let namesake = skep.service_named(&service.spec.name);
+        namesake.is_some_and(|namesake| namesake.id != service.id)
+    });
+    services.map(|service| service.spec.name.clone()).collect()
+}
+
+/// The commands that bring the services `ids` of `from` into `skep`. A service that `skep` has already gets the spec from `from`.
+///
+/// # Errors
+/// When Skep would refuse one of the services, or something that they need.
+pub fn import(
+    from: &ClusterState,
+    skep: &ClusterState,
+    ids: &BTreeSet<String>,
+    rest: Rest,
+) -> Result<Import, ImportError> {
+    let services = || ids.iter().filter_map(|id| from.services.get(id));
+    let needed: BTreeSet<&String> = services().flat_map(|service| needed_by(&service.spec)).collect();
+    let (mut state, mut import) = (skep.clone(), Import::default());
+    for (id, what, change) in missing(from, skep) {
+        if needed.contains(id) {
+            import.add(&mut state, what, change)?;
+        } else if rest == Rest::All
+            && let Err(error) = import.add(&mut state, what, change)
+        {
+            import.left_out.push(error.to_string());
+        }
+    }
+    // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the resources of their nodes.
+    let mut services: Vec<_> = services().collect();
+    services.sort_by_key(|service| {
+        service
+            .import
+            .as_ref()
+            .is_none_or(|import| import.pins.is_empty())
+    });
+    for service in services {
+        let change = match skep.service_named(&service.spec.name) {
+            Some(known) if known.id != service.id => {
+                return Err(ImportError::OnBothSides(service.spec.name.clone()));
+            }
+            Some(known) if known.spec == service.spec => continue,
+            Some(known) => Change::UpdateService(UpdateService {
+                id: known.id.clone(),
+                version: known.meta.version,
+                spec: service.spec.clone(),
+                rollback: false,
+            }),
+            None => {
+                let tasks = from.tasks.values().filter(|task| task.service_id == service.id);
+                Change::ImportService(Box::new(ImportService {
+                    service: Service::clone(service),
+                    tasks: tasks.map(|task| Task::clone(task)).collect(),
+                }))
+            }
+        };
+        import.add(&mut state, format!("service {}", service.spec.name), change)?;
+    }
+    Ok(import)
+}
+
+/// The id, the title and the command of each network, secret and config that `skep` lacks.
+fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, String, Change)> {
+    let mut missing = Vec::new();
+    for (id, network) in from
+        .networks
+        .iter()
+        .filter(|(id, _)| !skep.networks.contains_key(*id))
+    {
+        let create = CreateNetwork {
+            id: id.clone(),
+            spec: network.spec.clone(),
+        };
+        missing.push((
+            id,
+            format!("network {}", network.spec.name),
+            Change::CreateNetwork(create),
+        ));
+    }
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        let payloads = from.payloads(kind).iter();
+        for (id, payload) in payloads.filter(|(id, _)| !skep.payloads(kind).contains_key(*id)) {
+            let create = CreatePayload {
+                kind: kind.into(),
+                id: id.clone(),
+                spec: payload.spec.clone(),
+            };
+            let what = format!("{} {}", kind.word(), payload.spec.name);
+            missing.push((id, what, Change::CreatePayload(create)));
+        }
+    }
+    missing
+}
+
+impl Import {
+    fn add(&mut self, state: &mut ClusterState, what: String, change: Change) -> Result<(), ImportError> {
+        let command = Command {
+            change: Some(change),
+            ..Command::default()
+        };
+        if let Some(refused) = state.apply(state.index + 1, &command).refused {
+            let reason = refused.message;
+            return Err(ImportError::Refused { what, reason });
+        }
+        self.changes.extend(command.change);
+        Ok(())
+    }
+}

@@ -1,0 +1,160 @@
+//! Says what a service needs while its swarm moves host by host: which hosts have its data, which hosts can run it, and whether it
+//! may run in Docker Swarm and in Skep at the same time. `steps.rs` orders the move by these answers.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::constraint;
+use skep_orchestrator::placement::{AFFINITY_LABEL, is_local_volume};
+use skep_orchestrator::state::{ClusterState, is_job, replicas_of};
+use skep_orchestrator::volume::bind_mounts::is_within;
+
+use super::groups::groups;
+use super::old::OldTask;
+
+/// If this label of a service is `false`, the service stops in Docker Swarm before it starts in Skep.
+pub const OVERLAP_LABEL: &str = "skep.migrate.overlap";
+
+pub fn is_global(spec: &ServiceSpec) -> bool {
+    matches!(
+        spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    )
+}
+
+/// Global services mount these folders to watch their hosts, often without `read_only`.
+const OF_THE_HOST: [&str; 7] = [
+    "/proc",
+    "/sys",
+    "/dev",
+    "/run",
+    "/var/run",
+    "/var/log",
+    "/var/lib/docker",
+];
+
+/// Every host has these, and services mount them read-only.
+const ON_EVERY_HOST: [&str; 8] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/etc/hostname",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/ssl/certs",
+    "/usr/share/zoneinfo",
+    "/lib/modules",
+];
+
+fn is_system_path(path: &str) -> bool {
+    path == "/" || OF_THE_HOST.iter().any(|folder| is_within(path, folder))
+}
+
+/// Whether a task can leave data in this mount.
+fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let watches = is_global(spec) && is_system_path(&mount.source);
+    match mount.kind() {
+        MountKind::Volume => !mount.source.is_empty(),
+        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !watches,
+        _ => false,
+    }
+}
+
+/// Whether a task may need files in this mount that only its own host has. A global service runs on every host, so what it only reads
+/// does not count.
+fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let source = mount.source.as_str();
+    match mount.kind() {
+        MountKind::Bind if mount.read_only => {
+            let is_common =
+                is_system_path(source) || ON_EVERY_HOST.iter().any(|path| is_within(source, path));
+            !is_global(spec) && !is_common && !source.ends_with(".sock")
+        }
+        MountKind::Bind => holds_data(spec, mount),
+        MountKind::Volume => {
+            // The option `device` names a folder or a disk of the host, or else a share such as `:/export` or `//server/share`.
+            let device = mount.volume.driver.options.get("device");
+            let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
+            is_local_volume(mount) || is_device
+        }
+        MountKind::Tmpfs => false,
+    }
+}
+
+/// The mounts because of which the service's tasks must start on their old hosts.
+pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let mounts = spec.task.container.mounts.iter();
+    mounts.filter(|mount| !is_off(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
+}
+
+/// Whether the mount's source is a template that depends on the node, or differs for each new task.
+pub fn varies(mount: &Mount) -> bool {
+    let mut fields = [".Node.", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
+}
+
+pub fn has_host_data(spec: &ServiceSpec) -> bool {
+    host_data(spec).next().is_some()
+}
+
+fn is_off(spec: &ServiceSpec, label: &str) -> bool {
+    spec.labels.get(label).is_some_and(|value| value == "false")
+}
+
+/// Whether the service may run on both sides at the same time.
+pub fn may_overlap(spec: &ServiceSpec) -> bool {
+    let has_data = spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .any(|mount| holds_data(spec, mount));
+    !has_data && !is_off(spec, OVERLAP_LABEL)
+}
+
+/// The ids of the services that run on both sides during the whole move, each task on the side of its host.
+pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
+    let follows_hosts = |id: &String| {
+        let spec = &state.services[id].spec;
+        is_global(spec) && may_overlap(spec)
+    };
+    let all = groups(state).into_iter().map(|group| group.services);
+    all.filter(|ids| ids.iter().all(follows_hosts))
+        .flatten()
+        .collect()
+}
+
+/// The ids of the nodes on which the service has data that it must find again. `state` is the translation of the swarm with `tasks`.
+pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
+    let spec = &service.spec;
+    let has_data = has_host_data(spec);
+    let running = tasks
+        .iter()
+        .filter(|task| has_data && task.service_id == service.id && task.is_wanted() && !is_job(spec));
+    // Each task of a global service follows its own host, and a service without replicas starts nothing.
+    let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
+    let pins = service
+        .import
+        .iter()
+        .filter(|_| starts_pinned)
+        .flat_map(|import| &import.pins);
+    let ids = running
+        .map(|task| &task.node_id)
+        .chain(pins.map(|pin| &pin.node_id));
+    ids.filter(|id| state.nodes.contains_key(*id)).cloned().collect()
+}
+
+/// Whether the service wants to have running tasks, and the node could get one of them.
+pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
+    let has_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
+    has_tasks && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
+}
+
+pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
+    let constraints = spec
+        .task
+        .placement
+        .iter()
+        .flat_map(|placement| &placement.constraints);
+    let constraints: Vec<String> = constraints.cloned().collect();
+    constraint::unmet(&constraints, node).is_none()
+}

@@ -1,0 +1,72 @@
+//! Reads a Docker Swarm node's labels, role and availability. Also reads enough of the node's description to recognize the host.
+
+use std::net::SocketAddr;
+
+use skep_model::*;
+
+use super::parts::{annotations, meta, platform, resources};
+use crate::core::wire::Message;
+
+pub fn node(node: &mut Message) -> Node {
+    let (state, seen_at) = node.message(5, "Status", |status| {
+        use NodeState::*;
+        let known = (
+            status.choice(1, &[Unknown, Down, Ready, Disconnected]),
+            status.text(3),
+        );
+        status.skip_rest();
+        known
+    });
+    // The status of a manager often has the address 0.0.0.0 or 127.0.0.1.
+    let advertised = node.message(6, "ManagerStatus", |status| {
+        let address = status.text(2).parse::<SocketAddr>().ok();
+        status.skip_rest();
+        address
+    });
+    let known = Node {
+        id: node.text(1),
+        meta: meta(node),
+        spec: node.message(3, "Spec", spec),
+        description: node.optional(4, "Description", description),
+        state,
+        address: advertised.map_or(seen_at, |address| address.ip().to_string()),
+        manager_address: advertised.map(|address| address.to_string()).unwrap_or_default(),
+        ..Node::default()
+    };
+    node.skip_rest();
+    known
+}
+
+fn spec(spec: &mut Message) -> NodeSpec {
+    use Availability::*;
+    let (name, labels) = annotations(spec);
+    // Whether the node was accepted: every node is.
+    spec.skip(&[3]);
+    NodeSpec {
+        name,
+        labels,
+        role: spec.choice(2, &[Role::Worker, Role::Manager]),
+        availability: spec.choice(4, &[Active, Pause, Drain]),
+    }
+}
+
+fn description(description: &mut Message) -> NodeDescription {
+    let resources = description.message(3, "Resources", resources);
+    let (engine_version, engine_labels) = description.message(4, "Engine", |engine| {
+        let known = (engine.text(1), engine.labels(2));
+        engine.skip_rest();
+        known
+    });
+    let known = NodeDescription {
+        hostname: description.text(1),
+        platform: description.optional(2, "Platform", platform),
+        nano_cpus: resources.nano_cpus,
+        memory: resources.memory,
+        generic: resources.generic,
+        engine_version,
+        engine_labels,
+        ..NodeDescription::default()
+    };
+    description.skip_rest();
+    known
+}

@@ -1,0 +1,84 @@
+//! Reads Docker Swarm's secrets and configs, and the small protobuf messages that several kinds of objects share.
+
+use skep_model::*;
+
+use crate::core::wire::Message;
+
+/// The times of an object. Its version means nothing in another log.
+pub fn meta(object: &mut Message) -> Meta {
+    object.message(2, "Meta", |meta| {
+        meta.skip(&[1]);
+        Meta {
+            version: 0,
+            created_at: meta.nanos(2).unwrap_or_default(),
+            updated_at: meta.nanos(3).unwrap_or_default(),
+        }
+    })
+}
+
+/// The name and the labels of a spec.
+pub fn annotations(spec: &mut Message) -> (String, Labels) {
+    spec.message(1, "Annotations", |both| (both.text(1), both.labels(2)))
+}
+
+pub fn driver(driver: &mut Message) -> Driver {
+    Driver {
+        name: driver.text(1),
+        options: driver.labels(2),
+    }
+}
+
+pub fn platform(platform: &mut Message) -> Platform {
+    Platform {
+        architecture: platform.text(1),
+        os: platform.text(2),
+    }
+}
+
+pub fn resources(resources: &mut Message) -> Resources {
+    Resources {
+        nano_cpus: resources.signed(1),
+        memory: resources.signed(2),
+        generic: resources.list(3, "GenericResources", generic),
+    }
+}
+
+fn generic(resource: &mut Message) -> GenericResource {
+    let named = resource.optional(1, "Named", |named| GenericResource {
+        kind: named.text(1),
+        name: Some(named.text(2)),
+        amount: 0,
+    });
+    named.unwrap_or_else(|| {
+        resource.message(2, "Discrete", |discrete| GenericResource {
+            kind: discrete.text(1),
+            name: None,
+            amount: discrete.signed(2),
+        })
+    })
+}
+
+pub fn secret(secret: &mut Message) -> (PayloadKind, Payload) {
+    (PayloadKind::Secret, payload(secret))
+}
+
+pub fn config(config: &mut Message) -> (PayloadKind, Payload) {
+    (PayloadKind::Config, payload(config))
+}
+
+fn payload(payload: &mut Message) -> Payload {
+    Payload {
+        id: payload.text(1),
+        meta: meta(payload),
+        spec: payload.message(3, "Spec", |spec| {
+            let (name, labels) = annotations(spec);
+            spec.refuse_field(4, "secret drivers");
+            PayloadSpec {
+                name,
+                labels,
+                data: spec.bytes(2).to_vec().into(),
+                templating: spec.optional(3, "Templating", driver),
+            }
+        }),
+    }
+}

@@ -1,0 +1,158 @@
+//! Says which hosts pass which published ports on while some hosts are in Docker Swarm and others in Skep. Every host gets the same
+//! table. `agent/src/passing.rs` stores the table and turns it into firewall rules.
+
+use std::collections::BTreeSet;
+
+use skep_model::{PortConfig, Protocol, PublishMode, Service, Word};
+use skep_network::core::clients::Clients;
+use skep_network::core::forwarding::table::{PassedPort, Transport};
+use skep_orchestrator::gateway::is_gateway;
+use skep_orchestrator::network::allow::Limits;
+use skep_orchestrator::network::ingress::ADDRESS_LABEL;
+use skep_orchestrator::state::ClusterState;
+
+use super::firewall::rule::addresses;
+
+/// With the value `false`, no port of the service is passed on.
+pub const LABEL: &str = "skep.migrate.pass-on";
+
+/// The ports of `service` that can be passed on, with empty `from` and `to`. [`remarks`] names the other ports.
+pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
+    let allowed = Limits::read(state).of(&service.spec.labels);
+    let passed = |port: &PortConfig| {
+        Some(PassedPort {
+            protocol: transport(service, port).ok()?,
+            number: u16::try_from(port.published_port).ok()?,
+            from: BTreeSet::new(),
+            to: BTreeSet::new(),
+            allowed: allowed.iter().map(|network| network.net()).collect(),
+            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host mode can depend on it.
+            needs_address: port.publish_mode() == PublishMode::Host,
+        })
+    };
+    service.ports.iter().filter_map(passed).collect()
+}
+
+/// The error says why the port cannot be passed on.
+fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
+    if service
+        .spec
+        .labels
+        .get(LABEL)
+        .is_some_and(|value| value == "false")
+    {
+        return Err("its label says so");
+    }
+    if is_gateway(&service.spec) {
+        return Err("routes of the gateway may look at the client's address");
+    }
+    if service.spec.labels.contains_key(ADDRESS_LABEL) {
+        return Err("it answers only on its ingress address");
+    }
+    match port.protocol() {
+        _ if port.published_port == 0 => Err("each task gets another port"),
+        Protocol::Tcp => Ok(Transport::Tcp),
+        Protocol::Udp => Ok(Transport::Udp),
+        Protocol::Sctp => Err("only TCP and UDP can be passed on"),
+    }
+}
+
+/// Whether `service` is a Traefik with a route that admits the hosts' addresses, but not the addresses of Docker's routing mesh. That
+/// route was closed in Docker Swarm. In Skep, it would be open to every client of a host that passes the port on with its own address.
+pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
+    if !service.spec.task.container.image.contains("traefik") {
+        return false;
+    }
+    let of = |texts: Vec<&str>| {
+        texts
+            .into_iter()
+            .filter_map(|text| addresses(text.trim()))
+            .fold(Clients::default(), |all, more| all.or(&more))
+    };
+    let hosts = of(state.nodes.values().map(|node| node.address.as_str()).collect());
+    let subnets = state.ingress().into_iter().flat_map(|network| &network.ipam);
+    let mesh = of(subnets.map(|ipam| ipam.subnet.as_str()).collect());
+    let mut labels = state.services.values().flat_map(|service| &service.spec.labels);
+    labels.any(|(key, value)| {
+        key.to_lowercase().ends_with("list.sourcerange") && {
+            let admitted = of(value.split(',').collect());
+            !admitted.and(&hosts).is_empty() && admitted.and(&mesh).is_empty()
+        }
+    })
+}
+
+/// Lines for the plan: the ports that are not passed on, or only in some networks.
+pub fn remarks(state: &ClusterState) -> Vec<String> {
+    let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
+    for service in state.services.values() {
+        for port in &service.ports {
+            let remark = match transport(service, port) {
+                Err(reason) => format!("is not passed on, because {reason}"),
+                Ok(_) if port.publish_mode() == PublishMode::Host => {
+                    "sees clients' addresses, so it is passed on only between hosts in one layer-2 network"
+                        .to_string()
+                }
+                Ok(_) if would_trust_hosts(state, service) => {
+                    "is not passed on once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
+                }
+                Ok(_) => {
+                    hidden.insert(service.spec.name.as_str());
+                    continue;
+                }
+            };
+            let number = match port.published_port {
+                0 => port.target_port,
+                number => number,
+            };
+            let (name, protocol) = (&service.spec.name, port.protocol().word());
+            lines.push(format!("{name}: port {number}/{protocol} {remark}"));
+        }
+    }
+    lines.sort();
+    if !hidden.is_empty() {
+        lines.push(format!(
+            "{}: in Skep, a client whose connection is passed on has the address of a host. If such a service trusts the hosts' \
+             addresses, give it the label {LABEL}=false",
+            Vec::from_iter(hidden).join(", ")
+        ));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_route_that_admits_the_hosts_is_not_opened() {
+        let remarks_for = |range: &str| {
+            let mut service = Service::default();
+            service.spec.name = "proxy".to_string();
+            service.spec.task.container.image = "traefik:v3".to_string();
+            let key = "traefik.http.middlewares.lan.ipAllowList.sourceRange";
+            service.spec.labels.insert(key.to_string(), range.to_string());
+            service.ports.push(PortConfig {
+                published_port: 443,
+                ..PortConfig::default()
+            });
+            let node = Node {
+                address: "192.168.1.5".to_string(),
+                ..Node::default()
+            };
+            let mut state = ClusterState::default();
+            state.nodes.insert("n".to_string(), Arc::new(node));
+            state.services.insert("s".to_string(), Arc::new(service));
+            remarks(&state).concat()
+        };
+        assert!(
+            remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")
+        );
+        assert!(
+            remarks_for("203.0.113.7").starts_with("proxy: in Skep, a client whose connection is passed on")
+        );
+    }
+}

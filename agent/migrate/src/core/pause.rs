@@ -1,0 +1,272 @@
+//! Estimates how long services do not answer during a move. The figures come from the services' settings and from the containers that
+//! run now; `agent/src/cli/migrate/measure.rs` reads those without changing anything.
+//!
+//! No measurement shows how long a program needs for its own start or for a clean stop. The estimate says so.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skep_model::{HealthConfig, Nanos, ServiceSpec};
+use skep_orchestrator::state::{is_job, mode_of, replicas_of};
+
+/// Docker's defaults.
+const GRACE: Duration = Duration::from_secs(10);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
+const START_INTERVAL: Duration = Duration::from_secs(5);
+/// Assumed for a program that handles its stop signal, and for the start of a container if none could be measured.
+const MOMENT: Duration = Duration::from_secs(1);
+/// Swarm creates the container of a restarted task at once, and starts it after the restart delay of 5 s. Such a time says nothing.
+const LONGEST_START: Duration = Duration::from_millis(4500);
+/// Assumed if systemd does not know how long Docker took to start.
+const DOCKER_START: Duration = Duration::from_secs(5);
+/// Assumed for Skep to take the socket, restore the swarm, elect a leader and load its eBPF programs.
+const SKEP_START: Duration = Duration::from_secs(5);
+
+/// A container that runs now.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Container {
+    /// The name of the container's service. `None` for a plain container.
+    pub service: Option<String>,
+    pub name: String,
+    /// The first process has no handler for the stop signal, so Docker kills it after the grace period.
+    pub ignores_stop_signal: bool,
+    /// Set if the container has its own grace period.
+    pub grace: Option<Duration>,
+    /// From the container's creation to its start.
+    pub start: Option<Duration>,
+    /// With the settings of the image.
+    pub health: Option<HealthConfig>,
+    /// From the container's start to its first good health check, if Docker still has that check.
+    pub healthy_after: Option<Duration>,
+}
+
+/// What is known of one host. With the default value, only the settings of the services count.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Measured {
+    pub containers: Vec<Container>,
+    /// Images of services that the host does not have.
+    pub missing_images: BTreeSet<String>,
+    pub cpus: u32,
+    /// Whether the Engine checks health more often during the start period (since Engine 25).
+    pub has_start_interval: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pause {
+    /// Until the last service answers again.
+    pub total: Duration,
+    /// The parts of `total`, and what is not counted, for users.
+    pub reasons: Vec<String>,
+}
+
+impl fmt::Display for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "about {:.0} s", self.total.as_secs_f64())
+    }
+}
+
+impl Pause {
+    fn add(&mut self, time: Duration, reason: &str) {
+        self.total += time;
+        self.reasons
+            .push(format!("{:4.1} s  {reason}", time.as_secs_f64()));
+    }
+
+    pub fn text(&self) -> String {
+        format!("The services pause for {self}:\n  {}", self.reasons.join("\n  "))
+    }
+}
+
+/// The pause of services that are stopped on one side and then started on the other side.
+pub fn of_services(specs: &[&ServiceSpec], measured: &Measured) -> Pause {
+    let is_own = |container: &&Container| {
+        specs
+            .iter()
+            .any(|spec| container.service.as_ref() == Some(&spec.name))
+    };
+    let mut pause = Pause::default();
+    stop(&mut pause, specs, measured.containers.iter().filter(is_own));
+    start(&mut pause, specs, measured);
+    pause
+}
+
+/// The pause of a host that moves in place. Docker waits for all containers, also for plain ones. `docker_start` is how long Docker's
+/// last start took.
+pub fn of_host(specs: &[&ServiceSpec], measured: &Measured, docker_start: Option<Duration>) -> Pause {
+    let mut pause = Pause::default();
+    stop(&mut pause, specs, measured.containers.iter());
+    match docker_start {
+        Some(time) => pause.add(time, "Docker starts, as at its last start"),
+        None => pause.add(DOCKER_START, "Docker starts (assumed)"),
+    }
+    pause.add(SKEP_START, "Skep takes over (assumed)");
+    start(&mut pause, specs, measured);
+    pause
+}
+
+fn stop<'a>(pause: &mut Pause, specs: &[&ServiceSpec], containers: impl Iterator<Item = &'a Container>) {
+    let grace = |container: &Container| {
+        let spec = specs
+            .iter()
+            .find(|spec| container.service.as_ref() == Some(&spec.name));
+        let asked = spec.and_then(|spec| spec.task.container.stop_grace_period);
+        container.grace.or(asked.map(duration)).unwrap_or(GRACE)
+    };
+    let deaf = containers.filter(|container| container.ignores_stop_signal);
+    match deaf
+        .map(|own| (grace(own), own.service.as_ref().unwrap_or(&own.name)))
+        .max()
+    {
+        Some((time, name)) if time > MOMENT => {
+            pause.add(
+                time,
+                &format!("{name} ignores its stop signal, and is killed after its grace period"),
+            );
+        }
+        _ => pause.add(MOMENT, "the containers stop"),
+    }
+}
+
+fn start(pause: &mut Pause, specs: &[&ServiceSpec], measured: &Measured) {
+    let specs: Vec<&ServiceSpec> = specs.iter().copied().filter(|spec| tasks(spec) > 0).collect();
+    let count: u64 = specs.iter().map(|spec| tasks(spec)).sum();
+    let times = measured.containers.iter().filter_map(|container| container.start);
+    // Containers that started together have slowed each other down, so the fastest start is the cost of one container.
+    let one = times.filter(|time| *time < LONGEST_START).min();
+    let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
+    let source = if one.is_some() {
+        "by their last start"
+    } else {
+        "assumed"
+    };
+    let reason = format!("the containers start ({count} of them, {source})");
+    pause.add(one.unwrap_or(MOMENT).saturating_mul(rounds), &reason);
+    let waits = specs
+        .iter()
+        .filter_map(|spec| Some((healthy_after(spec, measured)?, &spec.name)));
+    if let Some((time, name)) = waits.max() {
+        pause.add(time, &format!("{name} waits for its first good health check"));
+    }
+    let images = specs.iter().map(|spec| spec.task.container.image.as_str());
+    let missing: BTreeSet<&str> = images
+        .filter(|image| measured.missing_images.contains(*image))
+        .collect();
+    if !missing.is_empty() {
+        let missing = Vec::from_iter(missing).join(", ");
+        pause.reasons.push(format!(
+            "Not counted: pulling {missing}. Do that before with `docker pull`."
+        ));
+    }
+    pause
+        .reasons
+        .push("Not counted: the time that your programs need to finish and to get ready.".to_string());
+}
+
+/// The number of tasks that have to start on one host. Nobody waits for a job.
+fn tasks(spec: &ServiceSpec) -> u64 {
+    match mode_of(spec) {
+        _ if is_job(spec) => 0,
+        "global" => 1,
+        _ => replicas_of(spec),
+    }
+}
+
+/// Returns `None` if the service has no health check. Docker runs the first check one interval after the start.
+fn healthy_after(spec: &ServiceSpec, measured: &Measured) -> Option<Duration> {
+    let own = || {
+        measured
+            .containers
+            .iter()
+            .filter(|own| own.service.as_ref() == Some(&spec.name))
+    };
+    if let Some(time) = own().filter_map(|container| container.healthy_after).max() {
+        return Some(time);
+    }
+    let check = own().find_map(|container| container.health.as_ref());
+    let check = check.or(spec.task.container.healthcheck.as_ref())?;
+    let or = |time: Nanos, default| if time > 0 { duration(time) } else { default };
+    match check.test.first().map(String::as_str) {
+        None | Some("NONE") => None,
+        _ if check.start_period > 0 && measured.has_start_interval => {
+            Some(or(check.start_interval, START_INTERVAL))
+        }
+        _ => Some(or(check.interval, HEALTH_INTERVAL)),
+    }
+}
+
+fn duration(time: Nanos) -> Duration {
+    Duration::from_nanos(time.unsigned_abs())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{ReplicatedMode, ServiceMode};
+
+    use super::*;
+
+    fn service(name: &str, replicas: u64) -> ServiceSpec {
+        ServiceSpec {
+            name: name.to_string(),
+            mode: Some(ServiceMode::Replicated(ReplicatedMode {
+                replicas: Some(replicas),
+            })),
+            ..ServiceSpec::default()
+        }
+    }
+
+    fn container(service: Option<&str>, start_ms: u64) -> Container {
+        Container {
+            service: service.map(String::from),
+            name: "plain".to_string(),
+            start: Some(Duration::from_millis(start_ms)),
+            ..Container::default()
+        }
+    }
+
+    #[test]
+    fn a_host_waits_for_a_plain_container_and_a_group_does_not() {
+        let deaf = Container {
+            ignores_stop_signal: true,
+            ..container(None, 5200)
+        };
+        let measured = Measured {
+            containers: vec![container(Some("web"), 500), container(Some("web"), 900), deaf],
+            cpus: 2,
+            ..Measured::default()
+        };
+        let specs = [&service("web", 4), &service("idle", 0)];
+        assert_eq!(of_services(&specs, &measured).total, Duration::from_secs(1 + 1));
+        let host = of_host(&specs, &measured, Some(Duration::from_secs(2)));
+        assert_eq!(host.total, Duration::from_secs(10 + 2 + 1) + SKEP_START);
+        assert!(
+            host.text().contains("10.0 s  plain ignores its stop signal"),
+            "{}",
+            host.text()
+        );
+    }
+
+    #[test]
+    fn a_health_check_counts_as_measured_or_else_by_its_interval() {
+        let mut db = service("db", 1);
+        db.task.container.image = "postgres".to_string();
+        db.task.container.healthcheck = Some(HealthConfig {
+            test: vec!["CMD".to_string(), "true".to_string()],
+            start_period: 60_000_000_000,
+            ..HealthConfig::default()
+        });
+        let mut measured = Measured::default();
+        assert_eq!(healthy_after(&db, &measured), Some(HEALTH_INTERVAL));
+        measured.has_start_interval = true;
+        assert_eq!(healthy_after(&db, &measured), Some(START_INTERVAL));
+        measured.containers.push(Container {
+            healthy_after: Some(Duration::from_secs(12)),
+            ..container(Some("db"), 1000)
+        });
+        measured.missing_images.insert("postgres".to_string());
+        let pause = of_services(&[&db], &measured);
+        assert_eq!(pause.to_string(), "about 14 s");
+        assert!(pause.text().contains("Not counted: pulling postgres"));
+    }
+}

@@ -1,0 +1,168 @@
+//! Writes the output of `skep migrate plan`. It lists what will move or change, which stacks belong together, and where data is
+//! stored.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::placement::is_local_volume;
+use skep_orchestrator::state::{ClusterState, node_name};
+
+use super::groups::{Group, groups};
+use super::needs::{host_data, is_global};
+use super::notes::lines;
+use super::old::OldSwarm;
+use super::translate::Translated;
+
+/// What differs after every move.
+const ALWAYS: [&str; 3] = [
+    "every task starts in a new container, and tasks and services get new addresses in the same subnets",
+    "certificates and join tokens are new",
+    "all other differences: /usr/share/doc/skep/docs/differences.md",
+];
+
+pub fn text(old: &OldSwarm, translated: &Translated) -> String {
+    let (state, notes) = (&translated.backup.state, &translated.notes);
+    let newest = jiff::Timestamp::from_second(old.newest / 1_000_000_000).unwrap_or_default();
+    let differences = notes.differences.iter().cloned().chain(ALWAYS.map(String::from));
+    let sections = [
+        ("Nodes", nodes(old, &translated.backup.node_id)),
+        (
+            "Stacks and services; those in one line share networks",
+            groups(state).iter().map(Group::to_string).collect(),
+        ),
+        ("Data, which stays on its host", data(old, state)),
+        ("Published ports", ports(state)),
+        ("What differs", differences.collect()),
+        (
+            "Rules in DOCKER-USER, and the allow lists that replace them",
+            translated.firewall.lines(),
+        ),
+        (
+            "UNANSWERED: the move does not begin without --allow",
+            translated.firewall.unanswered.clone(),
+        ),
+        ("UNCERTAIN", lines(&notes.doubts)),
+        ("LEFT BEHIND", lines(&notes.left_behind)),
+    ];
+    let mut text = format!(
+        "The swarm {}, as of its last change at {newest}.\nWhat moves: {}.",
+        old.cluster.id,
+        counts(state)
+    );
+    for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        text += &format!("\n\n{heading}:\n  {}", lines.join("\n  "));
+    }
+    text
+}
+
+fn counts(state: &ClusterState) -> String {
+    let specs = state
+        .services
+        .values()
+        .map(|service| &service.spec.task.container);
+    let logins = specs.filter(|spec| spec.registry_auth.is_some()).count();
+    let all = [
+        (state.services.len(), "service"),
+        (state.networks.len(), "network"),
+        (state.secrets.len(), "secret"),
+        (state.configs.len(), "config"),
+        (logins, "registry login"),
+    ];
+    let all = all.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
+    all.join(", ")
+}
+
+fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
+    let line = |node: &Node| {
+        let mut facts = vec![
+            node.spec.role().word().to_string(),
+            node.spec.availability().word().to_string(),
+        ];
+        facts.extend((node.state() == NodeState::Down).then(|| "down".to_string()));
+        facts.extend(
+            node.spec
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        );
+        let own = if node.id == own_id { " (this host)" } else { "" };
+        format!("{}{own}: {}", node_name(node), facts.join(", "))
+    };
+    let mut lines: Vec<String> = old.nodes.iter().map(line).collect();
+    lines.sort();
+    if !old.nodes.iter().any(|node| node.id == own_id) {
+        lines.push("this host is none of them, and would be a new manager".to_string());
+    }
+    lines
+}
+
+/// One line for each service with local volumes, and one for each with folders or disks of the host.
+fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in state.services.values() {
+        let (name, hosts) = (&service.spec.name, hosts(old, state, service));
+        let mounts = service.spec.task.container.mounts.iter();
+        let volumes = sources(mounts.filter(|mount| is_local_volume(mount)));
+        if !volumes.is_empty() {
+            let pins = pins(state, service, "runs only on");
+            lines.push(format!("{name}: volume {volumes} on {hosts}{pins}"));
+        }
+        let folders = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
+        if !folders.is_empty() {
+            let pins = pins(state, service, "starts on");
+            lines.push(format!(
+                "{name}: {folders} on {hosts}{pins}; after the move, only constraints keep tasks with such folders"
+            ));
+        }
+    }
+    lines.sort();
+    lines
+}
+
+fn sources<'a>(mounts: impl Iterator<Item = &'a Mount>) -> String {
+    Vec::from_iter(mounts.map(|mount| mount.source.as_str())).join(", ")
+}
+
+/// The hosts where tasks of the service are known to have run.
+fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
+    let tasks = old
+        .tasks
+        .iter()
+        .filter(|task| task.service_id == service.id && task.has_run());
+    let names: BTreeSet<&str> = tasks.map(|task| host(state, &task.node_id)).collect();
+    match (names.is_empty(), old.nodes.as_slice()) {
+        (false, _) => Vec::from_iter(names).join(", "),
+        (true, [only]) => node_name(only).to_string(),
+        (true, _) => "an unknown host, because no task has run lately".to_string(),
+    }
+}
+
+/// Which tasks of the service wait for which host.
+fn pins(state: &ClusterState, service: &Service, verb: &str) -> String {
+    let imports = service.import.iter().filter(|_| !is_global(&service.spec));
+    let mut pins: Vec<&ImportPin> = imports.flat_map(|import| &import.pins).collect();
+    pins.sort_by_key(|pin| pin.slot);
+    let text = |pin: &ImportPin| format!("; task {} {verb} {}", pin.slot, host(state, &pin.node_id));
+    pins.into_iter().map(text).collect()
+}
+
+fn host<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {
+    state.nodes.get(node_id).map_or(node_id, |node| node_name(node))
+}
+
+fn ports(state: &ClusterState) -> Vec<String> {
+    let published = state
+        .services
+        .values()
+        .filter(|service| !service.ports.is_empty());
+    let line = |service: &std::sync::Arc<Service>| {
+        let ports = service.ports.iter().map(|port| match port.published_port {
+            0 => format!("any free port for {}", port.target_port),
+            number => format!("{number}/{}", port.protocol().word()),
+        });
+        format!("{}: {}", service.spec.name, Vec::from_iter(ports).join(", "))
+    };
+    let mut lines: Vec<String> = published.map(line).collect();
+    lines.sort();
+    lines
+}

@@ -1,0 +1,218 @@
+//! Finds out which side serves each service while a swarm moves host by host, and fills in the table by which the other hosts pass
+//! its published ports on (`passing.rs`). Both follow from what the two swarms show, so an interrupted move finds the same answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use skep_model::*;
+use skep_network::core::forwarding::table::{PassedPort, Passing};
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::state::{
+    ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
+};
+
+use super::groups::groups;
+use super::needs::{can_run_on, is_global, on_both_sides};
+use super::old::{OldService, OldSwarm, OldTask};
+use super::passing::{ports_of, would_trust_hosts};
+
+type Ids = BTreeSet<String>;
+/// The ids of the nodes on which a service has a running task, by the service's id.
+pub type Places = BTreeMap<String, Ids>;
+
+/// Docker Swarm or Skep.
+pub struct Side<'a> {
+    pub state: &'a ClusterState,
+    /// The nodes that work on this side, and are not about to leave it.
+    pub hosts: Ids,
+    pub places: Places,
+}
+
+pub fn places_in_docker(old: &OldSwarm) -> Places {
+    let running = old
+        .tasks
+        .iter()
+        .filter(|task| task.is_wanted() && task.status.state() == TaskState::Running);
+    places(running.map(|task| (&task.service_id, &task.node_id)))
+}
+
+pub fn places_in_skep(state: &ClusterState) -> Places {
+    let running = state.tasks.values().filter(|task| is_wanted(task) && runs(task));
+    places(running.map(|task| (&task.service_id, &task.node_id)))
+}
+
+fn places<'a>(tasks: impl Iterator<Item = (&'a String, &'a String)>) -> Places {
+    let mut places = Places::new();
+    for (service_id, node_id) in tasks {
+        places
+            .entry(service_id.clone())
+            .or_default()
+            .insert(node_id.clone());
+    }
+    places
+}
+
+fn runs(task: &Task) -> bool {
+    task.status.state() == TaskState::Running
+}
+
+/// Why the service `id` does not run in Skep yet. `before` says where services ran in Docker Swarm: a service that did not run there
+/// is not expected to run in Skep. Tasks without a node do not count beside a running task, because they may wait for more hosts.
+pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<String> {
+    let (service, ran_on) = (skep.services.get(id)?, before.get(id)?);
+    let spec = &service.spec;
+    let mut hosts = skep.ready_nodes().filter(|node| can_run_on(spec, node));
+    let tasks = skep
+        .tasks
+        .values()
+        .filter(|task| task.service_id == id && is_wanted(task));
+    let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
+    // A restart policy may let a task end for good.
+    let has_started = |task: &&Task| runs(task) || task.status.state() == TaskState::Complete;
+    let is_expected = |task: &Task| match is_global(spec) {
+        true => ran_on.contains(&task.node_id) && skep.may_run(&task.node_id),
+        false => is_assigned(task) || !tasks.iter().any(has_started),
+    };
+    if is_job(spec) || hosts.clone().next().is_none() {
+        return None;
+    }
+    if let Some(task) = tasks.iter().find(|task| is_expected(task) && !has_started(task)) {
+        let reason = [task.status.err.as_str(), task.status.state().word()];
+        let reason = reason.into_iter().find(|text| !text.is_empty());
+        return Some(format!("{}: {}", task_name(task), reason.unwrap_or_default()));
+    }
+    let lacks_task = |node: &Node| match is_global(spec) {
+        true => ran_on.contains(&node.id) && !tasks.iter().any(|task| task.node_id == node.id),
+        false => tasks.is_empty(),
+    };
+    let node = hosts.find(|node| lacks_task(node))?;
+    Some(format!(
+        "{}: no task yet, although {} could run it",
+        spec.name,
+        node_name(node)
+    ))
+}
+
+/// `addresses` are those of all nodes, by id. A port in host mode is passed on only by the hosts that had it `before`.
+pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side, before: &Places) -> Passing {
+    let (both, everybody) = (
+        on_both_sides(docker.state),
+        Ids::from_iter(addresses.keys().cloned()),
+    );
+    let has_taken_over =
+        |id: &String| skep.state.services.contains_key(id) && not_running(skep.state, id, before).is_none();
+    let staying = groups(docker.state).into_iter().map(|group| group.services);
+    let staying: Ids = staying
+        .filter(|ids| !ids.iter().all(has_taken_over))
+        .flatten()
+        .collect();
+    let all: BTreeSet<&String> = staying.iter().chain(skep.state.services.keys()).collect();
+    let addresses_of = |ids: &Ids| ids.iter().filter_map(|id| addresses.get(id).copied()).collect();
+    let mut ports: Vec<PassedPort> = Vec::new();
+    for id in all {
+        let side = if staying.contains(id) { docker } else { skep };
+        let sides = if both.contains(id) {
+            vec![docker, skep]
+        } else {
+            vec![side]
+        };
+        let service = &side.state.services[id];
+        let must_not_hide = !staying.contains(id) && would_trust_hosts(side.state, service);
+        let mut passed = ports_of(side.state, service);
+        passed.retain(|port| port.needs_address || !must_not_hide);
+        for port in passed {
+            let to: Ids = sides.iter().flat_map(|side| side.serving(id, &port)).collect();
+            let from = if port.needs_address {
+                before.get(id)
+            } else {
+                Some(&everybody)
+            };
+            ports.push(PassedPort {
+                from: from.map(addresses_of).unwrap_or_default(),
+                to: addresses_of(&to),
+                ..port
+            });
+        }
+    }
+    let named = |service: &Arc<Service>| (service.spec.name.clone(), service.id.clone());
+    Passing {
+        hosts: addresses.values().copied().collect(),
+        ports: without_clashes(&ports),
+        in_skep: skep.state.services.values().map(named).collect(),
+        steered_from: String::new(),
+    }
+}
+
+impl Side<'_> {
+    /// The nodes of this side that answer a port of the service.
+    fn serving(&self, id: &str, port: &PassedPort) -> Ids {
+        match self.places.get(id) {
+            Some(places) if port.needs_address => places & &self.hosts,
+            Some(_) => self.hosts.clone(),
+            None => Ids::new(),
+        }
+    }
+}
+
+/// Services may share a port in host mode. A host that serves the port does not pass it on, and no host passes it on twice.
+fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
+    let mut kept: Vec<PassedPort> = Vec::new();
+    for port in ports.iter().filter(|port| !port.to.is_empty()) {
+        let is_same = |other: &&PassedPort| (other.protocol, other.number) == (port.protocol, port.number);
+        let serving = ports.iter().filter(is_same).flat_map(|other| &other.to);
+        let passing = kept.iter().filter(is_same).flat_map(|other| &other.from);
+        let taken: BTreeSet<Ipv4Addr> = serving.chain(passing).copied().collect();
+        kept.push(PassedPort {
+            from: &port.from - &taken,
+            ..port.clone()
+        });
+    }
+    kept
+}
+
+/// Why a service does not run in Docker Swarm again after `undo`. Only services count that ran in Skep's `last` state, or earlier in Docker Swarm
+/// (`before`). They are matched by name, because Docker gives new ids to the services that come back.
+pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<String> {
+    let skep = &last.state;
+    let in_skep = places_in_skep(skep);
+    let has_run = |service: &Service| before.contains_key(&service.id) || in_skep.contains_key(&service.id);
+    let is_expected = |service: &&OldService| {
+        let spec = &service.spec;
+        let wants_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
+        wants_tasks
+            && skep
+                .service_named(&spec.name)
+                .is_some_and(|service| has_run(service))
+    };
+    let mut expected = docker.services.iter().filter(is_expected);
+    expected.find_map(|service| not_running_in_docker(docker, service, last.made_at))
+}
+
+/// Errors of tasks that were created before `since` are no reason any more.
+pub(super) fn not_running_in_docker(
+    docker: &OldSwarm,
+    service: &OldService,
+    since: Timestamp,
+) -> Option<String> {
+    let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
+    let has_started = |task: &OldTask| match task.status.state() {
+        TaskState::Running => task.is_wanted(),
+        state => state == TaskState::Complete,
+    };
+    let is_starting = |task: &OldTask| {
+        task.is_wanted() && !task.node_id.is_empty() && task.status.state() < TaskState::Running
+    };
+    if tasks().any(has_started) && !tasks().any(is_starting) {
+        return None;
+    }
+    let with_error = tasks().filter(|task| !task.status.err.is_empty() && task.created_at >= since);
+    let name = &service.spec.name;
+    Some(match with_error.max_by_key(|task| task.created_at) {
+        Some(task) => format!(
+            "{name} is starting in Docker Swarm. Its last error: {}",
+            task.status.err
+        ),
+        None => format!("{name} is starting in Docker Swarm"),
+    })
+}

@@ -1,0 +1,309 @@
+//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is checked and applied like an API request, so all
+//! invariants hold. Refused objects are reported. `translate/services.rs` translates the services.
+//!
+//! The result is a backup, which the agent restores. The local host is then the only manager, and waits for the other nodes
+//! (`swarm/src/core/awaited.rs`).
+
+mod builder;
+mod history;
+mod idle;
+mod services;
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use skep_model::*;
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::state::{ClusterState, networks_of, node_name};
+use skep_orchestrator::{awaited, labels, level};
+
+pub use self::builder::Start;
+use self::builder::{Builder, builtin};
+pub(crate) use self::services::with_chosen_ports;
+use super::firewall::{self, Firewall};
+use super::needs::is_global;
+use super::notes::{Loss, Notes};
+use super::old::OldSwarm;
+
+/// The drivers that Skep knows. Each node makes its own network with any other driver.
+const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
+
+/// `skep migrate run` drains a single host before it stops Docker. This label of the node has the availability from before that.
+pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
+
+pub struct Translated {
+    pub backup: Backup,
+    pub notes: Notes,
+    pub firewall: Firewall,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TranslateError {
+    #[error("Skep refuses {what}: {reason}")]
+    Refused { what: String, reason: String },
+    #[error("--allow names the service {0}, which the old swarm does not have")]
+    NoService(String),
+}
+
+/// The old node that has this host name or id. A host that joined several times has several nodes: the one in use is preferred.
+pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
+    let named = old
+        .nodes
+        .iter()
+        .filter(|node| node.id == name || node_name(node) == name);
+    named.max_by_key(|node| {
+        let is_up = node.state() != NodeState::Down;
+        (node.id == old.read_from, is_up, node.meta.created_at)
+    })
+}
+
+/// # Errors
+/// When Skep refuses the swarm's settings or a node, or `start.allowed` is wrong. Other objects that Skep refuses are left behind.
+pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
+    let old = &*before_drain(old);
+    let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
+    let mut builder = Builder {
+        old,
+        start,
+        allowed: &firewall.allowed,
+        state: ClusterState::default(),
+        now: start.now,
+        notes: old.notes.clone(),
+    };
+    let is_known = |name: &&String| old.services.iter().any(|service| service.spec.name == **name);
+    let mut named = start
+        .allowed
+        .iter()
+        .filter_map(|allowed| allowed.service.as_ref());
+    if let Some(name) = named.find(|name| !is_known(name)) {
+        return Err(TranslateError::NoService(name.clone()));
+    }
+    builder.swarm()?;
+    builder.networks();
+    builder.payloads();
+    builder.services();
+    for (object, warning) in labels::stored_warnings(&builder.state) {
+        builder.notes.differences.push(format!("{object}: {warning}"));
+    }
+    builder.plain_containers();
+    builder.await_nodes()?;
+    builder.remove_superseded_nodes()?;
+    builder
+        .notes
+        .differences
+        .extend(super::container_view::differences(
+            &builder.state,
+            &start.firewalls,
+        ));
+    let backup = Backup {
+        made_at: old.newest,
+        node_id: start.node_id.clone(),
+        state: builder.state,
+    };
+    let notes = builder.notes;
+    Ok(Translated {
+        backup,
+        notes,
+        firewall,
+    })
+}
+
+/// The swarm with the availability that its nodes had before the migration drained them.
+fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
+    let mut swarm = Cow::Borrowed(old);
+    for (index, node) in old.nodes.iter().enumerate() {
+        let label = node.spec.labels.get(AVAILABILITY_LABEL);
+        if let Some(availability) = label.and_then(|text| Availability::parse(text)) {
+            let spec = &mut swarm.to_mut().nodes[index].spec;
+            spec.set_availability(availability);
+            spec.labels.remove(AVAILABILITY_LABEL);
+        }
+    }
+    swarm
+}
+
+impl Builder<'_> {
+    /// Applies a change without which there can be no swarm. `id` is that of the object.
+    fn require(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
+        let what = self.title(id);
+        self.apply(change)
+            .map_err(|reason| TranslateError::Refused { what, reason })
+    }
+
+    /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given the history of their tasks.
+    fn swarm(&mut self) -> Result<(), TranslateError> {
+        let (old, own_id) = (self.old, &self.start.node_id);
+        let mut cluster = Cluster {
+            id: old.cluster.id.clone(),
+            spec: old.cluster.spec.clone(),
+            default_address_pools: old.cluster.default_address_pools.clone(),
+            default_address_pools_set: old.cluster.default_address_pools_set,
+            subnet_size: old.cluster.subnet_size,
+            data_path_port: old.cluster.data_path_port,
+            unlock_key: old.cluster.unlock_key.clone(),
+            level: level::NEWEST,
+            ..self.start.keys.clone()
+        };
+        self.allow(None, &mut cluster.spec.labels);
+        let new_host = Node {
+            id: own_id.clone(),
+            ..Node::default()
+        };
+        let own = old.nodes.iter().find(|node| node.id == *own_id);
+        // The old ingress network replaces this one.
+        let id = "ingress".to_string();
+        let init = InitCluster {
+            cluster,
+            node: ready(own.unwrap_or(&new_host), Role::Manager),
+            ingress_network_id: id.clone(),
+            ingress_subnet: String::new(),
+        };
+        self.require(&old.cluster.id, Change::InitCluster(init.into()))?;
+        self.require(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
+        for node in old.nodes.iter().filter(|node| node.id != *own_id) {
+            let create = CreateNode {
+                node: ready(node, Role::Worker),
+            };
+            self.require(&node.id, Change::CreateNode(create))?;
+        }
+        Ok(())
+    }
+
+    fn networks(&mut self) {
+        let old = self.old;
+        let mut networks: Vec<&Network> = old
+            .networks
+            .iter()
+            .filter(|network| builtin(network).is_none())
+            .collect();
+        // Docker accepts two networks with one subnet, and Skep refuses the second. So the networks in use go first.
+        networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
+        for network in networks {
+            let (id, spec) = (network.id.clone(), network.spec.clone());
+            if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
+                self.leave_behind(Loss::Objects, &network.id, &reason);
+                continue;
+            }
+            if let Some(mut made) = self.state.networks.edit(&network.id) {
+                made.meta.created_at = network.meta.created_at;
+            }
+            let driver = &network.spec.driver;
+            if !DRIVERS.contains(&driver.as_str()) {
+                self.notes.doubt(Loss::Settings, format!(
+                    "{}: each node makes its own network with the plugin {driver}, and the managers give out no addresses",
+                    self.title(&network.id)
+                ));
+            }
+        }
+    }
+
+    fn payloads(&mut self) {
+        for (kind, payload) in &self.old.payloads {
+            let create = CreatePayload {
+                kind: (*kind).into(),
+                id: payload.id.clone(),
+                spec: payload.spec.clone(),
+            };
+            if let Err(reason) = self.apply(Change::CreatePayload(create)) {
+                self.leave_behind(Loss::Objects, &payload.id, &reason);
+            }
+            let stored = match kind {
+                PayloadKind::Secret => &mut self.state.secrets,
+                PayloadKind::Config => &mut self.state.configs,
+            };
+            if let Some(made) = stored.get_mut(&payload.id) {
+                Arc::make_mut(made).meta.created_at = payload.meta.created_at;
+            }
+        }
+    }
+
+    fn plain_containers(&mut self) {
+        for task in self.old.tasks.iter().filter(|task| task.is_wanted()) {
+            if let Some(container) = &task.plain_container {
+                self.notes.leave_behind(Loss::Containers, format!(
+                    "container {container:.12} on {}: it belongs to no service and loses the network {}. Create it again after the move",
+                    self.title(&task.node_id),
+                    task.networks.join(", ")
+                ));
+            }
+        }
+    }
+
+    /// Gives the nodes their availability back. All but this host are down until their hosts join.
+    fn await_nodes(&mut self) -> Result<(), TranslateError> {
+        for old in &self.old.nodes {
+            let Some(node) = self.state.nodes.get(&old.id) else {
+                continue;
+            };
+            let update = UpdateNode {
+                id: old.id.clone(),
+                version: node.meta.version,
+                spec: NodeSpec {
+                    role: node.spec.role,
+                    ..old.spec.clone()
+                },
+            };
+            self.require(&old.id, Change::UpdateNode(update))?;
+            if old.id != self.start.node_id {
+                let report = ReportNode {
+                    id: old.id.clone(),
+                    state: Some(NodeState::Down.into()),
+                    message: Some(awaited::MESSAGE.to_string()),
+                    ..ReportNode::default()
+                };
+                self.require(&old.id, Change::ReportNode(report))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A host that has joined again leaves a dead node of the same name behind. That node stays only if a task has data on it.
+    fn remove_superseded_nodes(&mut self) -> Result<(), TranslateError> {
+        let old = self.old;
+        for node in old.nodes.iter().filter(|node| node.state() == NodeState::Down) {
+            let is_superseded = node_named(old, node_name(node)).is_some_and(|newer| newer.id != node.id);
+            let has_data = self.state.services.values().any(|service| {
+                let mut pins = service.import.iter().flat_map(|import| &import.pins);
+                !is_global(&service.spec) && pins.any(|pin| pin.node_id == node.id)
+            });
+            if !is_superseded || has_data || node.id == self.start.node_id {
+                continue;
+            }
+            let (id, force) = (node.id.clone(), true);
+            self.require(&node.id, Change::RemoveNode(RemoveNode { id, force }))?;
+            self.notes.differences.push(format!(
+                "{} ({}): it is removed, because it is down and a newer node has its name",
+                self.title(&node.id),
+                node.id
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether this is the ingress network, how many tasks have run on the network, and how many services name it.
+fn usage(old: &OldSwarm, network: &Network) -> (bool, usize, usize) {
+    let tasks = old
+        .tasks
+        .iter()
+        .filter(|task| task.has_run() && task.networks.contains(&network.spec.name));
+    let attachments = old.services.iter().flat_map(|service| networks_of(&service.spec));
+    let services = attachments.filter(|attachment| attachment.target == network.id);
+    (network.spec.ingress, tasks.count(), services.count())
+}
+
+fn ready(old: &Node, role: Role) -> Node {
+    Node {
+        spec: NodeSpec {
+            role: role.into(),
+            availability: Availability::Active.into(),
+            ..old.spec.clone()
+        },
+        awaited_as: Some(old.spec.role),
+        state: NodeState::Ready.into(),
+        manager_address: String::new(),
+        newest_level: level::NEWEST,
+        ..old.clone()
+    }
+}

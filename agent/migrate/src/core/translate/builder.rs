@@ -1,0 +1,78 @@
+//! Holds the partly built state during a migration. Each command is checked and then applied to that state.
+
+use skep_model::*;
+use skep_orchestrator::check;
+use skep_orchestrator::network::allow;
+use skep_orchestrator::state::ClusterState;
+
+use crate::core::firewall::{Allowed, HostRules};
+use crate::core::inventory::HostVolumes;
+use crate::core::notes::{Loss, Notes};
+use crate::core::old::OldSwarm;
+
+/// What the translation cannot take from the old swarm.
+#[derive(Clone, Debug, Default)]
+pub struct Start {
+    /// A record with the new swarm's root certificate, tokens and keys.
+    pub keys: Cluster,
+    /// The id of the old node that this host is, or a new id.
+    pub node_id: String,
+    /// The user's answers to who may connect.
+    pub allowed: Vec<Allowed>,
+    /// The firewalls of the old swarm's hosts.
+    pub firewalls: Vec<HostRules>,
+    /// The local volumes of each node, by node id. A node without an entry may have any volume.
+    pub volumes: HostVolumes,
+    pub now: Timestamp,
+}
+
+/// The state that is being built, and the notes so far.
+pub struct Builder<'a> {
+    pub old: &'a OldSwarm,
+    pub start: &'a Start,
+    /// The labels that replace the rules in `DOCKER-USER`.
+    pub allowed: &'a [Allowed],
+    pub state: ClusterState,
+    /// Rises by one with each command, because the tasks of a slot are ordered by their times.
+    pub now: Timestamp,
+    pub notes: Notes,
+}
+
+impl Builder<'_> {
+    /// The error is the reason of the refusal.
+    pub fn apply(&mut self, change: Change) -> Result<(), String> {
+        check::change(&change).map_err(|refused| refused.message)?;
+        self.now += 1;
+        let command = Command {
+            now: self.now,
+            change: Some(change),
+            ticket: None,
+        };
+        let applied = self.state.apply(self.state.index + 1, &command);
+        applied.refused.map_or(Ok(()), |refused| Err(refused.message))
+    }
+
+    pub fn title(&self, id: &str) -> String {
+        self.old.titles.get(id).cloned().unwrap_or_else(|| id.to_string())
+    }
+
+    pub fn leave_behind(&mut self, kind: Loss, id: &str, reason: &str) {
+        self.notes
+            .leave_behind(kind, format!("{}: {reason}", self.title(id)));
+    }
+
+    /// Sets the label that says who may connect to published ports: that of a service, or else the swarm's default.
+    pub fn allow(&self, service: Option<&str>, labels: &mut Labels) {
+        let mut all = self.allowed.iter();
+        if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
+            labels.insert(allow::LABEL.to_string(), allowed.networks.clone());
+            // The service's stack file does not have the label.
+            labels.extend(service.map(|_| (allow::KEEP_LABEL.to_string(), "true".to_string())));
+        }
+    }
+}
+
+/// Skep's own network in place of Docker's `host` or `bridge`, which have other ids in each Docker swarm.
+pub fn builtin(network: &Network) -> Option<Network> {
+    predefined(&network.spec.name).filter(|_| network.spec.labels.contains_key(PREDEFINED_LABEL))
+}

@@ -1,0 +1,207 @@
+//! Migrates the task history that the planners need. The history shows which node has each slot's data, and which tasks have
+//! ended for good. Without it, a database could start on an empty volume, and a finished job would run again.
+
+use std::collections::BTreeMap;
+
+use ring::digest::{SHA256, digest};
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::placement::has_local_data;
+use skep_orchestrator::state::{is_job, replicas_of};
+
+use super::builder::Builder;
+use crate::core::needs::{can_run_on, has_host_data, is_global};
+use crate::core::notes::Loss;
+use crate::core::old::{OldService, OldTask};
+
+impl Builder<'_> {
+    /// Adds the tasks that must start on their old nodes to `pins`, also if it fails.
+    pub(super) fn history(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) -> Result<(), String> {
+        let spec = &service.spec;
+        let (mut ended, mut result) = (0, Ok(()));
+        for place in places(&self.old.tasks, service) {
+            if let Some(task) = ended_for_good(spec, &place) {
+                ended += 1;
+                result = result.and(self.record(service, task, task.status.clone()).map(drop));
+                continue;
+            }
+            if is_job(spec) {
+                let text = format!(
+                    "{}: a task of this job has not finished, and starts again",
+                    self.title(&service.id)
+                );
+                self.notes.doubt(Loss::Jobs, text);
+            }
+            let Some(task) = with_data(&place) else { continue };
+            let is_pinned = self.needs_old_node(spec, &task.node_id);
+            if is_pinned {
+                let (slot, node_id) = (task.slot, task.node_id.clone());
+                pins.push(ImportPin { slot, node_id });
+            }
+            if (is_pinned || has_local_data(&spec.task)) && !is_job(spec) && !is_global(spec) {
+                result = result.and(self.record_stopped(service, task));
+            }
+        }
+        if ended > 0 && !is_job(spec) {
+            self.notes.differences.push(format!(
+                "{}: {ended} of its tasks had ended, and by its restart policy they do not start again",
+                self.title(&service.id)
+            ));
+        }
+        result
+    }
+
+    /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no other node would run it.
+    fn needs_old_node(&self, spec: &ServiceSpec, node_id: &str) -> bool {
+        let mut nodes = self.old.nodes.iter();
+        let is_paused = |node: &Node| node.id == node_id && node.spec.availability() == Availability::Pause;
+        has_host_data(spec)
+            || nodes.clone().any(is_paused) && (is_global(spec) || !nodes.any(|node| can_run_on(spec, node)))
+    }
+
+    /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node with the data. The
+    /// planner would not create a successor if the restart policy is `none`.
+    fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> Result<(), String> {
+        if !self.state.nodes.contains_key(&task.node_id) {
+            return Err(format!(
+                "the node {} with their data was removed from the swarm",
+                task.node_id
+            ));
+        }
+        let stopped = TaskStatus {
+            state: TaskState::Shutdown.into(),
+            timestamp: self.now,
+            message: "ran in Docker Swarm".to_string(),
+            ..TaskStatus::default()
+        };
+        let id = self.record(service, task, stopped)?;
+        self.plan(vec![TaskAction::Create(create(service, task, next_id(&id)))])
+    }
+
+    /// Records that the task ran on its node, and ended with `status`. Returns the task's new id.
+    fn record(
+        &mut self,
+        service: &OldService,
+        task: &OldTask,
+        mut status: TaskStatus,
+    ) -> Result<String, String> {
+        // The old container has the old id in its name and labels.
+        let id = next_id(&task.id);
+        let create = create(service, task, id.clone());
+        let node_id = match self.state.nodes.contains_key(&task.node_id) {
+            true => task.node_id.clone(),
+            false if create.node_id.is_empty() => self.start.node_id.clone(),
+            false => return Ok(id),
+        };
+        let assign = AssignTask {
+            id: id.clone(),
+            node_id: node_id.clone(),
+            generic: Vec::new(),
+        };
+        self.plan(vec![TaskAction::Create(create), TaskAction::Assign(assign)])?;
+        let running = TaskStatus {
+            state: TaskState::Running.into(),
+            ..TaskStatus::default()
+        };
+        self.report(&node_id, &id, running)?;
+        if status.state() == TaskState::Shutdown {
+            self.plan(vec![TaskAction::Desire(DesireTask {
+                id: id.clone(),
+                desired_state: TaskState::Shutdown.into(),
+            })])?;
+        }
+        if let Some(container) = &mut status.container {
+            container.container_id.clear();
+        }
+        self.report(&node_id, &id, status)?;
+        // A plan skips the steps that it cannot take.
+        match self.state.tasks.get(&id) {
+            Some(task) if task.ran_at != 0 => Ok(id),
+            Some(task) => Err(task.status.err.clone()),
+            None => Err(format!("slot {} is taken", task.slot)),
+        }
+    }
+
+    fn plan(&mut self, actions: Vec<TaskAction>) -> Result<(), String> {
+        let steps = actions
+            .into_iter()
+            .map(|action| TaskStep { action: Some(action) });
+        self.apply(Change::PlanTasks(PlanTasks {
+            steps: steps.collect(),
+        }))
+    }
+
+    fn report(&mut self, node_id: &str, task_id: &str, status: TaskStatus) -> Result<(), String> {
+        let task_id = task_id.to_string();
+        self.apply(Change::ReportTasks(ReportTasks {
+            node_id: node_id.to_string(),
+            reports: vec![TaskReport { task_id, status }],
+        }))
+    }
+}
+
+/// The tasks of each slot of the service, or of each node if the service is global, from the oldest to the newest. Of a job, only the
+/// tasks of its newest run count.
+fn places<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask>> {
+    let counts = |task: &&OldTask| {
+        task.service_id == service.id
+            && task.desired_state < TaskState::Remove
+            && task.job_iteration == service.job_iteration
+    };
+    let mut places: BTreeMap<(u64, &str), Vec<&OldTask>> = BTreeMap::new();
+    for task in tasks.iter().filter(counts) {
+        let node_id = if is_global(&service.spec) {
+            task.node_id.as_str()
+        } else {
+            ""
+        };
+        places.entry((task.slot, node_id)).or_default().push(task);
+    }
+    let mut places: Vec<_> = places.into_values().collect();
+    for place in &mut places {
+        place.sort_by_key(|task| task.created_at);
+    }
+    if let Some(ServiceMode::Replicated(_)) = service.spec.mode {
+        // Swarm keeps the history of slots that it no longer uses.
+        places.sort_by_key(|place| !place.iter().any(|task| task.is_wanted()));
+        places.truncate(usize::try_from(replicas_of(&service.spec)).unwrap_or(usize::MAX));
+    }
+    places
+}
+
+/// The task of the place that has ended and gets no successor.
+fn ended_for_good<'a>(spec: &ServiceSpec, place: &[&'a OldTask]) -> Option<&'a OldTask> {
+    let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
+    let newest = *place.last()?;
+    let is_over = match (newest.status.state(), condition.unwrap_or(RestartCondition::Any)) {
+        (TaskState::Complete, condition) => is_job(spec) || condition != RestartCondition::Any,
+        (TaskState::Failed, condition) => condition == RestartCondition::None,
+        _ => false,
+    };
+    is_over.then_some(newest)
+}
+
+/// The task of the place whose node has the newest data: the one that runs, or else the last one that ran.
+fn with_data<'a>(place: &[&'a OldTask]) -> Option<&'a OldTask> {
+    let ran = place.iter().copied().filter(|task| task.has_run());
+    ran.max_by_key(|task| (task.is_wanted(), task.created_at))
+}
+
+fn create(service: &OldService, task: &OldTask, id: String) -> CreateTask {
+    let node_id = is_global(&service.spec).then(|| task.node_id.clone());
+    CreateTask {
+        id,
+        service_id: service.id.clone(),
+        slot: task.slot,
+        node_id: node_id.unwrap_or_default(),
+        desired_state: TaskState::Running.into(),
+        ..CreateTask::default()
+    }
+}
+
+/// A new task id that follows from another.
+fn next_id(id: &str) -> String {
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&digest(&SHA256, id.as_bytes()).as_ref()[..16]);
+    object_id(bytes)
+}

@@ -1,0 +1,124 @@
+//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A task with data
+//! starts on the node that has it.
+
+use skep_model::*;
+use skep_orchestrator::check;
+use skep_orchestrator::payload::references;
+use skep_orchestrator::state::networks_of;
+
+use super::builder::{Builder, builtin};
+use crate::core::notes::Loss;
+use crate::core::old::OldService;
+
+impl Builder<'_> {
+    pub(super) fn services(&mut self) {
+        let mut services: Vec<&OldService> = self.old.services.iter().collect();
+        services.sort_by_key(|service| &service.spec.name);
+        for service in services {
+            if let Err(reason) = self.service(service) {
+                self.leave_behind(Loss::Services, &service.id, &reason);
+                continue;
+            }
+            let title = self.title(&service.id);
+            if service.is_being_updated {
+                self.notes.doubt(Loss::Updates, format!(
+                    "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
+                ));
+            }
+            let mut import = ServiceImport::default();
+            if let Err(reason) = self.history(service, &mut import.pins) {
+                let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
+                self.notes.doubt(Loss::Data, text);
+            }
+            self.pin_idle_slots(service, &mut import.pins);
+            // This comes after the history, because the recorded tasks must not begin the start-up period.
+            if let Some(mut made) = self.state.services.edit(&service.id) {
+                made.import = Some(import);
+            }
+        }
+    }
+
+    fn service(&mut self, old: &OldService) -> Result<(), String> {
+        let (id, spec) = (old.id.clone(), self.spec(&old.spec));
+        let networks = networks_of(&spec).iter().map(|network| &network.target);
+        let payloads = references(&spec.task.container).map(|(_, reference)| &reference.id);
+        if let Some(missing) = networks.chain(payloads).find(|id| !self.has(id)) {
+            return Err(format!("it needs {}, which is left behind", self.title(missing)));
+        }
+        // A service keeps a published port through an update that leaves the choice to the swarm.
+        let create = CreateService {
+            id: id.clone(),
+            spec: with_chosen_ports(&spec, &old.ports),
+        };
+        let has_chosen_ports = create.spec != spec;
+        self.apply(Change::CreateService(create))?;
+        if has_chosen_ports {
+            self.apply(Change::UpdateService(UpdateService {
+                id: id.clone(),
+                version: self.state.index,
+                spec,
+                rollback: false,
+            }))?;
+        }
+        // A rollback checks the previous spec only against the state.
+        let is_valid = |spec: &ServiceSpec| {
+            let (id, spec) = (id.clone(), spec.clone());
+            check::change(&Change::CreateService(CreateService { id, spec })).is_ok()
+        };
+        let previous_spec = old
+            .previous_spec
+            .as_ref()
+            .map(|spec| self.spec(spec))
+            .filter(is_valid);
+        if let Some(mut service) = self.state.services.edit(&id) {
+            service.meta.created_at = old.created_at;
+            service.previous_spec = previous_spec;
+        }
+        Ok(())
+    }
+
+    fn has(&self, id: &str) -> bool {
+        let state = &self.state;
+        let is_payload = state.secrets.contains_key(id) || state.configs.contains_key(id);
+        is_payload || state.networks.contains_key(id) || predefined_name(id).is_some()
+    }
+
+    fn spec(&self, old: &ServiceSpec) -> ServiceSpec {
+        let mut spec = old.clone();
+        for asked in spec.networks.iter_mut().chain(&mut spec.task.networks) {
+            let network = self
+                .old
+                .networks
+                .iter()
+                .find(|network| network.id == asked.target);
+            if let Some(builtin) = network.and_then(builtin) {
+                asked.target = builtin.id;
+            }
+        }
+        self.allow(Some(&old.name), &mut spec.labels);
+        spec
+    }
+}
+
+/// The spec with the published ports of `allocated` where the spec leaves the choice to the swarm.
+pub fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let Some(endpoint) = &mut spec.endpoint else {
+        return spec;
+    };
+    let mut chosen = allocated.to_vec();
+    chosen.retain(|port| !endpoint.ports.contains(port));
+    for port in &mut endpoint.ports {
+        let is_for = |known: &PortConfig| {
+            *port
+                == PortConfig {
+                    published_port: 0,
+                    ..known.clone()
+                }
+        };
+        if let Some(at) = chosen.iter().position(is_for) {
+            *port = chosen.remove(at);
+        }
+    }
+    spec
+}

@@ -1,0 +1,227 @@
+//! Reads protobuf messages field by field, and remembers each field that is set but was not read.
+//!
+//! A generated decoder would skip unknown fields. A setting of a newer Docker Engine would then be lost without a warning.
+
+use prost::encoding::decode_varint;
+use skep_model::{Labels, Nanos};
+
+/// What a reader noticed in a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remark {
+    /// The path of a field that is set, and that the reader does not know.
+    Unknown(String),
+    /// The path of a field that is invalid, or has a value that the reader does not know.
+    Unreadable(String),
+    /// A feature that Skep does not have, in words.
+    Unsupported(&'static str),
+}
+
+#[derive(Clone, Copy)]
+enum Value<'a> {
+    Number(u64),
+    Bytes(&'a [u8]),
+}
+
+/// The fields of a message that were not read yet. An absent field reads as zero or empty, as in proto3.
+#[derive(Default)]
+pub struct Message<'a> {
+    fields: Vec<(u64, Value<'a>)>,
+    remarks: Vec<Remark>,
+}
+
+/// Reads a whole message with `reader`.
+pub fn read<'a, T>(bytes: &'a [u8], reader: impl FnOnce(&mut Message<'a>) -> T) -> (T, Vec<Remark>) {
+    let mut message = Message::parse(bytes).unwrap_or_else(|| Message {
+        fields: Vec::new(),
+        remarks: vec![Remark::Unreadable("all fields".to_string())],
+    });
+    let value = reader(&mut message);
+    let is_set = |(_, value): &&(u64, Value)| !matches!(value, Value::Number(0) | Value::Bytes([]));
+    let unknown = message.fields.iter().filter(is_set);
+    let unknown = unknown.map(|(tag, _)| Remark::Unknown(format!("field {tag}")));
+    message.remarks.extend(unknown);
+    message.remarks.dedup();
+    (value, message.remarks)
+}
+
+impl<'a> Message<'a> {
+    /// `None` if the bytes are no protobuf message.
+    pub fn parse(mut bytes: &'a [u8]) -> Option<Message<'a>> {
+        let mut message = Message::default();
+        while !bytes.is_empty() {
+            let key = decode_varint(&mut bytes).ok()?;
+            let value = match key & 7 {
+                0 => Value::Number(decode_varint(&mut bytes).ok()?),
+                1 => Value::Number(u64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?)),
+                2 => {
+                    let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
+                    Value::Bytes(bytes.split_off(..length)?)
+                }
+                5 => Value::Number(u32::from_le_bytes(bytes.split_off(..4)?.try_into().ok()?).into()),
+                _ => return None,
+            };
+            message.fields.push((key >> 3, value));
+        }
+        Some(message)
+    }
+
+    pub fn has(&self, tag: u64) -> bool {
+        self.fields.iter().any(|(own, _)| *own == tag)
+    }
+
+    /// Whether any field was not read.
+    pub fn has_rest(&self) -> bool {
+        !self.fields.is_empty()
+    }
+
+    /// Marks fields as read whose content is not needed.
+    pub fn skip(&mut self, tags: &[u64]) {
+        self.fields.retain(|(tag, _)| !tags.contains(tag));
+    }
+
+    /// Marks all other fields as read. Only for what the old swarm observed, never for settings.
+    pub fn skip_rest(&mut self) {
+        self.fields.clear();
+    }
+
+    /// Notes that the message asks for a feature that Skep does not have.
+    pub fn refuse(&mut self, feature: &'static str) {
+        self.remarks.push(Remark::Unsupported(feature));
+    }
+
+    /// Refuses the feature if the field is present.
+    pub fn refuse_field(&mut self, tag: u64, feature: &'static str) {
+        if !self.take(tag).is_empty() {
+            self.refuse(feature);
+        }
+    }
+
+    pub fn unreadable(&mut self, tag: u64) {
+        self.remarks.push(Remark::Unreadable(format!("field {tag}")));
+    }
+
+    fn take(&mut self, tag: u64) -> Vec<Value<'a>> {
+        let taken = self.fields.extract_if(.., |(own, _)| *own == tag);
+        taken.map(|(_, value)| value).collect()
+    }
+
+    pub fn number(&mut self, tag: u64) -> u64 {
+        match self.take(tag).pop() {
+            None => 0,
+            Some(Value::Number(number)) => number,
+            Some(Value::Bytes(_)) => {
+                self.unreadable(tag);
+                0
+            }
+        }
+    }
+
+    /// An `int64` or an `int32`.
+    pub fn signed(&mut self, tag: u64) -> i64 {
+        self.number(tag).cast_signed()
+    }
+
+    /// A `uint32`.
+    pub fn small(&mut self, tag: u64) -> u32 {
+        u32::try_from(self.number(tag)).unwrap_or_else(|_| {
+            self.unreadable(tag);
+            0
+        })
+    }
+
+    pub fn flag(&mut self, tag: u64) -> bool {
+        self.number(tag) != 0
+    }
+
+    /// An enumeration. `values` has Skep's value for each of swarmkit's numbers, from 0 on.
+    pub fn choice<T: Copy + Into<i32>>(&mut self, tag: u64, values: &[T]) -> i32 {
+        let value = usize::try_from(self.number(tag))
+            .ok()
+            .and_then(|at| values.get(at));
+        value.map(|value| (*value).into()).unwrap_or_else(|| {
+            self.unreadable(tag);
+            0
+        })
+    }
+
+    /// Every value of a repeated field of bytes or messages.
+    pub fn all_bytes(&mut self, tag: u64) -> Vec<&'a [u8]> {
+        let mut all = Vec::new();
+        for value in self.take(tag) {
+            match value {
+                Value::Bytes(bytes) => all.push(bytes),
+                Value::Number(_) => self.unreadable(tag),
+            }
+        }
+        all
+    }
+
+    pub fn bytes(&mut self, tag: u64) -> &'a [u8] {
+        self.all_bytes(tag).pop().unwrap_or_default()
+    }
+
+    pub fn texts(&mut self, tag: u64) -> Vec<String> {
+        let all = self.all_bytes(tag).into_iter();
+        let texts: Result<_, _> = all.map(|bytes| String::from_utf8(bytes.to_vec())).collect();
+        texts.unwrap_or_else(|_| {
+            self.unreadable(tag);
+            Vec::new()
+        })
+    }
+
+    pub fn text(&mut self, tag: u64) -> String {
+        self.texts(tag).pop().unwrap_or_default()
+    }
+
+    /// A repeated message. `name` becomes part of the paths in remarks.
+    pub fn list<T>(&mut self, tag: u64, name: &str, mut reader: impl FnMut(&mut Message<'a>) -> T) -> Vec<T> {
+        let all = self.all_bytes(tag).into_iter();
+        all.map(|bytes| self.inner(bytes, name, &mut reader)).collect()
+    }
+
+    pub fn optional<T>(
+        &mut self,
+        tag: u64,
+        name: &str,
+        reader: impl FnOnce(&mut Message<'a>) -> T,
+    ) -> Option<T> {
+        let bytes = self.all_bytes(tag).pop()?;
+        Some(self.inner(bytes, name, reader))
+    }
+
+    /// A message that reads as empty if it is absent.
+    pub fn message<T>(&mut self, tag: u64, name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
+        let bytes = self.bytes(tag);
+        self.inner(bytes, name, reader)
+    }
+
+    fn inner<T>(&mut self, bytes: &'a [u8], name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
+        let (value, remarks) = read(bytes, reader);
+        self.remarks
+            .extend(remarks.into_iter().map(|remark| match remark {
+                Remark::Unknown(path) => Remark::Unknown(format!("{name}, {path}")),
+                Remark::Unreadable(path) => Remark::Unreadable(format!("{name}, {path}")),
+                unsupported => unsupported,
+            }));
+        value
+    }
+
+    /// A `map<string, string>`.
+    pub fn labels(&mut self, tag: u64) -> Labels {
+        let pairs = self.list(tag, "a map", |pair| (pair.text(1), pair.text(2)));
+        pairs.into_iter().collect()
+    }
+
+    /// A `google.protobuf.Duration` or `Timestamp`.
+    pub fn nanos(&mut self, tag: u64) -> Option<Nanos> {
+        self.optional(tag, "a time", |time| {
+            let whole = time.signed(1).saturating_mul(1_000_000_000);
+            whole.saturating_add(time.signed(2))
+        })
+    }
+
+    /// A message with one number in field 1: `Int64Value`, `BoolValue` or swarmkit's `Version`.
+    pub fn wrapped(&mut self, tag: u64) -> Option<u64> {
+        self.optional(tag, "a number", |wrapper| wrapper.number(1))
+    }
+}

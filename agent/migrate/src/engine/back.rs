@@ -1,0 +1,277 @@
+//! Writes Skep's state into a running Docker swarm through the Engine API. `migrate/src/core/back.rs` decides on the steps.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use skep_client::json::text;
+use skep_client::post_slowly;
+use skep_host::say;
+use skep_model::{ClusterSpec, PayloadKind, ServiceSpec};
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::level;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::engine_api::{Api, Refusal};
+use crate::core::back::{Difference, Step, network_body};
+
+const LOOK: Duration = Duration::from_millis(100);
+/// How often an object is read again if Docker has changed the object just before the update.
+const TRIES: u32 = 10;
+/// How often the steps that are left are taken.
+const ROUNDS: u32 = 3;
+/// How long Docker may refuse a network because the containers of its predecessor are still being removed.
+const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+/// How long Docker is given to create and schedule tasks.
+const SCHEDULING: Duration = Duration::from_secs(1);
+/// How long tasks may take to stop, in addition to their grace period.
+const STOP_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Returns the state of this manager's swarm, with all secrets. Changes nothing, and writes nothing to disk.
+///
+/// # Errors
+/// When this host is no manager of Skep, or the swarm has no leader.
+pub async fn skep_state() -> anyhow::Result<Backup> {
+    let key = BackupKey::new(rand::random());
+    let sealed = post_slowly("backup/own-key", json!({"key": key.text()}).to_string().into()).await?;
+    Ok(Backup::open(&sealed, &key, level::NEWEST)?)
+}
+
+/// Carries out the steps that `compare` returns on the Docker manager at `socket`. A busy swarm refuses requests with a time-out, and
+/// may have carried them out all the same. So after a failure, this compares again and takes the steps that are left.
+///
+/// # Errors
+/// When the Engine still does not answer, or still refuses steps.
+pub async fn write_patiently(
+    socket: &Path,
+    mut compare: impl FnMut() -> anyhow::Result<Difference>,
+) -> anyhow::Result<()> {
+    for _ in 1..ROUNDS {
+        let Err(error) = write(socket, &compare()?).await else {
+            return Ok(());
+        };
+        say!("trying again, because of this error: {error:#}");
+        sleep(SCHEDULING).await;
+    }
+    write(socket, &compare()?).await
+}
+
+/// Carries out the steps once. If Docker refuses a step, the other steps go on.
+async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
+    let mut failures = Vec::new();
+    for step in &difference.steps {
+        say!("{step}");
+        let Err(error) = carry_out(Api(socket), step).await else {
+            continue;
+        };
+        if !error.is::<Refusal>() {
+            return Err(error.context(step.to_string()));
+        }
+        say!("  Docker refuses: {error}");
+        // A service that never moved to Skep may still use the object.
+        if !matches!(step, Step::RemovePayload(..) | Step::RemoveNetwork(_)) {
+            failures.push(format!("{step}: {error}"));
+        }
+    }
+    ensure!(
+        failures.is_empty(),
+        "Docker has refused these steps:\n  {}",
+        failures.join("\n  ")
+    );
+    forget_stops(Api(socket), difference).await
+}
+
+/// Updates each service that was stopped once more, without a change. Otherwise `docker service rollback` would stop the service again.
+/// Leaves out a service with pending tasks, because Docker would never schedule those tasks after an update.
+async fn forget_stops(api: Api<'_>, difference: &Difference) -> anyhow::Result<()> {
+    let end = Instant::now() + SCHEDULING;
+    for step in &difference.steps {
+        let Step::UpdateService {
+            spec,
+            was_stopped: true,
+        } = step
+        else {
+            continue;
+        };
+        sleep_until(end).await;
+        let is_pending = |task: &Value| {
+            task["DesiredState"] == "running"
+                && matches!(task["Status"]["State"].as_str(), Some("new" | "pending"))
+        };
+        if !tasks(api, &spec.name).await?.iter().any(is_pending) {
+            update(api, &path_of(api, "/services", &spec.name).await?, None, |_| {}).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn tasks(api: Api<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
+    let id = id_of(api, "/services", service).await?;
+    let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
+    api.filtered("/tasks", "service", &id).await
+}
+
+async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
+    match step {
+        Step::RemoveService(name) => remove(api, "/services", name).await,
+        Step::StopService(spec) => {
+            update_service(api, spec, 1).await?;
+            wait_until_stopped(api, spec).await
+        }
+        Step::RemovePayload(kind, name) => remove(api, payloads(*kind), name).await,
+        Step::RemoveNetwork(name) => patiently(async || remove(api, "/networks", name).await).await,
+        Step::CreateNetwork(spec) => {
+            patiently(async || api.post("/networks/create", &network_body(spec), None).await).await
+        }
+        Step::CreatePayload(kind, spec) => {
+            let path = format!("{}/create", payloads(*kind));
+            api.post(&path, &json!(spec), None).await
+        }
+        Step::LabelPayload(kind, spec) => {
+            let path = path_of(api, payloads(*kind), &spec.name).await?;
+            update(api, &path, None, |own| own["Labels"] = json!(spec.labels)).await
+        }
+        Step::UpdateSwarm(spec) => update(api, "/swarm", None, |own| set_settings(own, spec)).await,
+        Step::UpdateService { spec, .. } => update_service(api, spec, 0).await,
+        Step::CreateService(spec) => {
+            let login = spec.task.container.registry_auth.as_deref();
+            api.post("/services/create", &with_ids(api, spec).await?, login)
+                .await
+        }
+        Step::UpdateNode { id, spec, .. } => {
+            update(api, &format!("/nodes/{id}"), None, |own| *own = json!(spec)).await
+        }
+    }
+}
+
+/// Changes the spec of the object at `path`. Tries again if the object's version has changed meanwhile.
+///
+/// # Errors
+/// When the Engine does not answer, or refuses.
+pub async fn update(
+    api: Api<'_>,
+    path: &str,
+    login: Option<&str>,
+    change: impl Fn(&mut Value),
+) -> anyhow::Result<()> {
+    let (mut object, mut tries) = (api.get(path).await?, 1);
+    loop {
+        let (version, mut spec) = (object["Version"]["Index"].take(), object["Spec"].take());
+        change(&mut spec);
+        let Err(error) = api
+            .post(&format!("{path}/update?version={version}"), &spec, login)
+            .await
+        else {
+            return Ok(());
+        };
+        object = api.get(path).await?;
+        if object["Version"]["Index"] == version || tries == TRIES {
+            return Err(error);
+        }
+        tries += 1;
+    }
+}
+
+/// `force` is added to Docker's counter of forced updates.
+async fn update_service(api: Api<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
+    let (path, new) = (
+        path_of(api, "/services", &spec.name).await?,
+        with_ids(api, spec).await?,
+    );
+    let change = |own: &mut Value| {
+        let count = own["TaskTemplate"]["ForceUpdate"].as_u64().unwrap_or_default();
+        own.clone_from(&new);
+        own["TaskTemplate"]["ForceUpdate"] = json!(count + force);
+    };
+    update(api, &path, spec.task.container.registry_auth.as_deref(), change).await
+}
+
+/// Keeps the settings of certificate authorities, which Skep does not have.
+fn set_settings(own: &mut Value, spec: &ClusterSpec) {
+    let authority = own["CAConfig"].take();
+    *own = json!(spec);
+    own["CAConfig"] = authority;
+    own["CAConfig"]["NodeCertExpiry"] = json!(spec.ca.node_cert_expiry);
+}
+
+/// Docker finds networks by name, but needs the ids of secrets and configs.
+async fn with_ids(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
+    let mut spec = spec.clone();
+    let container = &mut spec.task.container;
+    let all = [
+        (PayloadKind::Secret, &mut container.secrets),
+        (PayloadKind::Config, &mut container.configs),
+    ];
+    for (kind, references) in all {
+        for reference in references {
+            // Docker refuses the service if the id is empty.
+            reference.id = id_of(api, payloads(kind), &reference.name)
+                .await?
+                .unwrap_or_default();
+        }
+    }
+    Ok(json!(spec))
+}
+
+/// A node that is down never reports that its tasks have ended, so the wait has a limit.
+async fn wait_until_stopped(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
+    let grace = spec.task.container.stop_grace_period.unwrap_or_default();
+    let end = Instant::now() + STOP_PATIENCE + Duration::from_nanos(grace.unsigned_abs());
+    let is_left = |task: &Value| {
+        matches!(task["DesiredState"].as_str(), Some("ready" | "running"))
+            || task["Status"]["State"] == "running"
+    };
+    while tasks(api, &spec.name).await?.iter().any(is_left) {
+        if Instant::now() >= end {
+            say!("  some of its tasks have not stopped yet");
+            break;
+        }
+        sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+async fn patiently(call: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let end = Instant::now() + NETWORK_PATIENCE;
+    loop {
+        match call().await {
+            Err(error) if error.is::<Refusal>() && Instant::now() < end => sleep(LOOK).await,
+            result => return result,
+        }
+    }
+}
+
+fn payloads(kind: PayloadKind) -> &'static str {
+    match kind {
+        PayloadKind::Secret => "/secrets",
+        PayloadKind::Config => "/configs",
+    }
+}
+
+async fn remove(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
+    match id_of(api, kind, name).await? {
+        Some(id) => api.delete(&format!("{kind}/{id}")).await,
+        None => Ok(()),
+    }
+}
+
+async fn path_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
+    let id = id_of(api, kind, name).await?;
+    Ok(format!(
+        "{kind}/{}",
+        id.with_context(|| format!("{name} was removed meanwhile"))?
+    ))
+}
+
+/// Looks for the exact name. In a path, Docker would take a name such as `db` as the beginning of another object's id.
+async fn id_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
+    let id = |object: &Value| match kind {
+        "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),
+        _ => (object["Spec"]["Name"] == name).then(|| text(&object["ID"])),
+    };
+    Ok(api.filtered(kind, "name", name).await?.iter().find_map(id))
+}
+
+#[cfg(test)]
+mod tests;

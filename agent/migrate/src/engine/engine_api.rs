@@ -1,0 +1,119 @@
+//! Sends JSON requests to a Docker Engine. The requests name no API version, so that the Engine reads all settings that it knows.
+//! Typed clients would drop the settings that they do not know.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::header::HeaderValue;
+use hyper::{Method, Request};
+use serde_json::{Value, json};
+use skep_client::escape;
+use skep_client::json::list;
+use skep_common::http::speak;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The Engine's socket.
+#[derive(Clone, Copy)]
+pub struct Api<'a>(pub &'a Path);
+
+impl Api<'_> {
+    /// Returns `None` if the Engine has no such object.
+    pub async fn find(self, path: &str) -> anyhow::Result<Option<Value>> {
+        self.call(Method::GET, path, None, None).await?.found()
+    }
+
+    pub async fn get(self, path: &str) -> anyhow::Result<Value> {
+        self.call(Method::GET, path, None, None).await?.ok()
+    }
+
+    /// Lists the objects at `path` that pass one filter.
+    pub async fn filtered(self, path: &str, key: &str, value: &str) -> anyhow::Result<Vec<Value>> {
+        let filters = escape(&json!({key: {value: true}}).to_string());
+        Ok(list(&self.get(&format!("{path}?filters={filters}")).await?).to_vec())
+    }
+
+    /// `login` is the value of `X-Registry-Auth`.
+    pub async fn post(self, path: &str, body: &Value, login: Option<&str>) -> anyhow::Result<()> {
+        self.call(Method::POST, path, Some(body), login)
+            .await?
+            .ok()
+            .map(drop)
+    }
+
+    /// An object that is gone already is no error.
+    pub async fn delete(self, path: &str) -> anyhow::Result<()> {
+        self.call(Method::DELETE, path, None, None)
+            .await?
+            .found()
+            .map(drop)
+    }
+
+    async fn call(
+        self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        login: Option<&str>,
+    ) -> anyhow::Result<Answer> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("Host", "docker");
+        request = request.header("Content-Type", "application/json");
+        if let Some(login) = login {
+            let mut login = HeaderValue::from_str(login).context("read the registry login")?;
+            login.set_sensitive(true);
+            request = request.header("X-Registry-Auth", login);
+        }
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let request = request.body(Full::new(Bytes::from(body)))?;
+        let call = async {
+            let response = speak(UnixStream::connect(self.0).await?, request).await?;
+            let status = response.status();
+            let body = response.into_body().collect().await?.to_bytes();
+            anyhow::Ok(Answer { status, body })
+        };
+        let answer = timeout(DEADLINE, call)
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("no answer")));
+        answer.with_context(|| format!("ask the Docker Engine at {}", self.0.display()))
+    }
+}
+
+/// The Engine has answered with an error.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refusal(String);
+
+struct Answer {
+    status: hyper::StatusCode,
+    body: Bytes,
+}
+
+impl Answer {
+    fn ok(self) -> anyhow::Result<Value> {
+        let json = serde_json::from_slice::<Value>(&self.body);
+        if !self.status.is_success() {
+            let message = json.unwrap_or_default()["message"].as_str().map(String::from);
+            return Err(Refusal(message.unwrap_or_else(|| self.status.to_string())).into());
+        }
+        ensure!(
+            json.is_ok() || self.body.is_empty(),
+            "the Docker Engine's answer is no JSON"
+        );
+        Ok(json.unwrap_or_default())
+    }
+
+    fn found(self) -> anyhow::Result<Option<Value>> {
+        match self.status {
+            hyper::StatusCode::NOT_FOUND => Ok(None),
+            _ => self.ok().map(Some),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Creates and removes the containers that protect this host's volumes and images from `docker system prune` during a migration.
+//! `migrate/src/core/holds.rs` decides what they hold. Each container's label describes its hold, so there is no other state.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use skep_client::json::{list, text};
+use skep_docker::engine::Engine;
+use skep_host::docker_socket::of_engine;
+use skep_host::say;
+use skep_orchestrator::state::ClusterState;
+
+use super::engine_api::{Api, Refusal};
+use super::inventory;
+use crate::core::holds::{Hold, kept, missing};
+use crate::core::inventory::Inventory;
+
+pub const NOT_BACK: &str = "not all services run yet: `docker service ls` shows which. Volumes and images stay protected from pruning \
+                            until you run `skep migrate release` on each host";
+const LABEL: &str = "com.docker.skep.hold";
+/// The image of the containers that hold volumes. It has no files.
+const EMPTY_IMAGE: &str = "skep-own:hold";
+const MAX_CONCURRENT: usize = 4;
+
+/// The images that the services name.
+pub fn images_of(state: &ClusterState) -> BTreeSet<String> {
+    let images = state
+        .services
+        .values()
+        .map(|service| service.spec.task.container.image.clone());
+    images.filter(|image| !image.starts_with("skep-own:")).collect()
+}
+
+/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns what the host has. Can be
+/// repeated, also after an error.
+pub async fn place(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
+    let inventory = inventory::read().await?;
+    let existing = holds(&inventory::containers().await?)?;
+    let new = missing(&inventory, &image_ids(images).await?, &existing);
+    if !new.is_empty() {
+        say!("protecting volumes and images from pruning");
+    }
+    make_image_for(&new).await?;
+    let all = existing
+        .iter()
+        .map(|hold| (hold, false))
+        .chain(new.iter().map(|hold| (hold, true)));
+    let placed = stream::iter(all)
+        .map(Ok)
+        .try_for_each_concurrent(MAX_CONCURRENT, |(hold, is_new)| place_one(hold, is_new));
+    placed.await.context("protect volumes and images from pruning")?;
+    Ok(inventory)
+}
+
+async fn place_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
+    let name = name(hold);
+    if is_new {
+        create(&name, &idle_container(hold)?).await?;
+    }
+    if !hold.runs() {
+        return Ok(());
+    }
+    match (Engine::new(of_engine(None)).start(&name).await, hold.image()) {
+        (Err(error), Some(image)) if error.status().is_some() => {
+            say!(
+                "the image {image:.19} is safe from `docker image prune`, but not from `docker system prune`: {error}"
+            );
+            Ok(())
+        }
+        (started, _) => Ok(started?),
+    }
+}
+
+/// Removes the holds. What has lost its container in the migration gets a stopped container, and is listed.
+pub async fn release() -> anyhow::Result<()> {
+    let containers = inventory::containers().await?;
+    let holds = holds(&containers)?;
+    if holds.is_empty() {
+        return Ok(());
+    }
+    let others = || {
+        containers
+            .iter()
+            .filter(|container| container["Labels"][LABEL].is_null())
+    };
+    let volumes = others()
+        .flat_map(|container| list(&container["Mounts"]))
+        .map(|mount| &mount["Name"]);
+    let in_use = volumes
+        .chain(others().map(|container| &container["ImageID"]))
+        .map(text);
+    let kept = kept(&holds, &in_use.collect());
+    make_image_for(&kept).await?;
+    for hold in &kept {
+        let name = format!("skep-kept-{}", hold.id());
+        create(&name, &container(hold)).await?;
+        say!("No task uses these now. The stopped container {name} keeps them until you remove it:");
+        hold.lines().iter().for_each(|line| say!("  {line}"));
+    }
+    let socket = of_engine(None);
+    let engine = &Engine::new(socket.clone());
+    let remove = |hold| async move { engine.remove(&name(hold)).await };
+    stream::iter(&holds)
+        .map(Ok)
+        .try_for_each_concurrent(MAX_CONCURRENT, remove)
+        .await?;
+    let containers = inventory::containers().await?;
+    if containers
+        .iter()
+        .all(|container| container["Image"] != EMPTY_IMAGE)
+    {
+        Api(&socket).delete(&format!("/images/{EMPTY_IMAGE}")).await?;
+    }
+    Ok(())
+}
+
+fn name(hold: &Hold) -> String {
+    format!("skep-hold-{}", hold.id())
+}
+
+fn holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
+    let labels = containers
+        .iter()
+        .filter_map(|container| container["Labels"][LABEL].as_str());
+    labels
+        .map(|label| {
+            serde_json::from_str(label).with_context(|| format!("read the label {LABEL} of a container"))
+        })
+        .collect()
+}
+
+/// Leaves out the images that this host does not have.
+async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
+    let (socket, mut ids) = (of_engine(None), BTreeSet::new());
+    for image in images {
+        match Api(&socket).find(&format!("/images/{image}/json")).await {
+            // The name is no valid reference.
+            Err(error) if error.is::<Refusal>() => {}
+            found => ids.extend(found?.map(|image| text(&image["Id"]))),
+        }
+    }
+    Ok(ids)
+}
+
+async fn make_image_for(holds: &[Hold]) -> anyhow::Result<()> {
+    let engine = Engine::new(of_engine(None));
+    if holds.iter().any(|hold| hold.image().is_none()) && !engine.has_image(EMPTY_IMAGE).await? {
+        engine.make_own_image(EMPTY_IMAGE).await?;
+    }
+    Ok(())
+}
+
+async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
+    let (socket, path) = (of_engine(None), format!("/containers/create?name={name}"));
+    let created = Api(&socket).post(&path, body, None).await;
+    created.with_context(|| format!("create the container {name}"))
+}
+
+/// A container that uses what is held. It has no program.
+fn container(hold: &Hold) -> Value {
+    let mount = |volume: &String| {
+        let target = format!("/volumes/{volume}");
+        json!({"Type": "volume", "Source": volume, "Target": target, "ReadOnly": true, "VolumeOptions": {"NoCopy": true}})
+    };
+    json!({
+        "Image": hold.image().map_or(EMPTY_IMAGE, String::as_str),
+        "Entrypoint": ["/skep-hold/none"],
+        "HostConfig": {"NetworkMode": "none", "Mounts": Vec::from_iter(hold.volumes().into_iter().map(mount))},
+    })
+}
+
+/// A container that runs the host's `sleep` with the host's libraries, so that no program of the image runs. Docker starts it before it
+/// serves its API or starts any task.
+fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
+    let mut body = container(hold);
+    body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});
+    if !hold.runs() {
+        return Ok(body);
+    }
+    let maps = std::fs::read_to_string("/proc/self/maps").context("read /proc/self/maps")?;
+    let (loader, libraries) = c_library(&maps).context("find the host's C library")?;
+    body["Entrypoint"] = json!([
+        "/skep-hold/ld.so",
+        "--library-path",
+        "/skep-hold/lib",
+        "/skep-hold/sleep",
+        "infinity"
+    ]);
+    body["Env"] = json!(["LD_PRELOAD=", "LD_AUDIT="]);
+    body["User"] = json!("65534:65534");
+    body["WorkingDir"] = json!("/");
+    body["StopSignal"] = json!("SIGKILL");
+    body["Healthcheck"] = json!({"Test": ["NONE"]});
+    let host = &mut body["HostConfig"];
+    host["Binds"] = json!([
+        format!("{}:/skep-hold/ld.so:ro", loader.display()),
+        format!("{}:/skep-hold/lib:ro", libraries.display()),
+        "/bin/sleep:/skep-hold/sleep:ro",
+    ]);
+    host["RestartPolicy"] = json!({"Name": "always"});
+    host["CapDrop"] = json!(["ALL"]);
+    host["SecurityOpt"] = json!(["no-new-privileges", "label=disable"]);
+    host["LogConfig"] = json!({"Type": "none"});
+    Ok(body)
+}
+
+/// The dynamic loader and the folder of the C library, from a process's file `maps`.
+fn c_library(maps: &str) -> Option<(PathBuf, PathBuf)> {
+    let find = |prefixes: &[&str]| {
+        let mut paths = maps.lines().filter_map(|line| line.split_whitespace().nth(5));
+        paths
+            .find(|path| prefixes.iter().any(|prefix| path.contains(prefix)))
+            .map(Path::new)
+    };
+    let folder = find(&["/libc.so", "/libc-2."])?.parent()?;
+    Some((
+        find(&["/ld-linux", "/ld-2."])?.to_path_buf(),
+        folder.to_path_buf(),
+    ))
+}

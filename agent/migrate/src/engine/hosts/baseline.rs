@@ -1,0 +1,50 @@
+//! Records the running tasks before each step of a migration of several hosts, and compares them with what runs at the end.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use skep_host::say;
+
+use super::mover::{Mover, PATIENCE, World};
+use super::orders::Order;
+use super::record::Phase;
+use crate::engine::retry::retry;
+use crate::engine::verify;
+
+impl Mover {
+    /// Protects the volumes and images of all hosts, and records the tasks of the services that Docker Swarm still has.
+    pub async fn hold_and_record(&mut self, world: &World) -> anyhow::Result<()> {
+        let docker = &world.docker.backup.state;
+        let inventories = self.hold(docker).await?;
+        self.record.baseline.update(docker, &inventories);
+        self.set_volumes(inventories);
+        self.record.store(&self.folder)
+    }
+
+    /// Users may remove services between two runs of the command. The services of an unfinished step are in neither swarm.
+    pub async fn forget_removed_services(&mut self) -> anyhow::Result<()> {
+        if matches!(self.record.phase, Phase::Switching { .. }) {
+            return Ok(());
+        }
+        let world = retry(PATIENCE, async || self.look().await).await?;
+        let (docker, skep) = (&world.docker.backup.state.services, &world.skep.services);
+        let is_done = self.record.is_done();
+        let exists = |id: &String| skep.contains_key(id) || !is_done && docker.contains_key(id);
+        self.record.baseline.retain(exists);
+        Ok(())
+    }
+
+    /// Waits until all recorded tasks run in Skep, and then ends the protection from pruning.
+    pub async fn verify(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        let compared = retry(timeout, async || {
+            let skep = self.look().await?.skep;
+            let inventories = self.inventories(|_| Order::Inventory).await?;
+            verify::compare(&self.record.baseline, &skep, &inventories)
+        });
+        compared.await.context(verify::FAILED)?;
+        say!("\n{}", verify::PASSED);
+        self.release().await?;
+        self.record.baseline = Default::default();
+        self.record.store(&self.folder)
+    }
+}

@@ -1,0 +1,158 @@
+//! The connection to one host of a move: a process `skep migrate serve`, started through SSH. Skep opens no port for a move, and
+//! only somebody who may log in as root can steer a host.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skep_host::say;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::orders::{ANSWER, Method, Order, Swarm, VERSION};
+use super::record::Host;
+use crate::engine::retry::Lost;
+
+/// `ssh` gives up a host that is silent for 20 s.
+pub const SSH: &str =
+    "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
+/// Docker may take minutes to stop its containers.
+const DEADLINE: Duration = Duration::from_secs(900);
+
+pub struct Link {
+    name: String,
+    pipes: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
+    _process: Child,
+}
+
+impl Link {
+    /// `ssh` is the command that reaches the host, or `None` for this host.
+    pub async fn open(host: &Host, ssh: Option<&str>) -> anyhow::Result<Link> {
+        let mut words = match ssh {
+            Some(ssh) => [command_for(ssh, host)?, vec!["skep".to_string()]].concat(),
+            None => vec![std::env::current_exe()?.display().to_string()],
+        };
+        words.extend(["migrate", "serve"].map(String::from));
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).env_remove("DOCKER_HOST");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().with_context(|| format!("start {}", words[0]))?;
+        let pipes = process.stdin.take().zip(process.stdout.take());
+        let (input, output) = pipes.context("the process has no pipes")?;
+        let link = Link {
+            name: host.name.clone(),
+            pipes: Mutex::new((input, BufReader::new(output).lines())),
+            _process: process,
+        };
+        let version: String = link.order(&Order::Greet).await.with_context(|| {
+            format!(
+                "`{}` does not answer. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
+                 run without a terminal (see --ssh)",
+                words.join(" ")
+            )
+        })?;
+        ensure!(
+            version == VERSION,
+            "{} has Skep {version}, and this host has {VERSION}: install the same version everywhere",
+            host.name
+        );
+        Ok(link)
+    }
+
+    /// Prints what the host says meanwhile.
+    ///
+    /// # Errors
+    /// [`Lost`], or the host's own error.
+    pub async fn order<T: DeserializeOwned>(&self, order: &Order) -> anyhow::Result<T> {
+        let line = serde_json::to_string(order)? + "\n";
+        let answer = timeout(DEADLINE, self.exchange(&line)).await.ok().flatten();
+        let answer = answer.ok_or_else(|| Lost(self.name.clone()))?;
+        // An error of serde would quote the answer.
+        let answer = serde_json::from_str::<Result<T, String>>(&answer).ok();
+        let answer =
+            answer.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
+        answer.map_err(|error| anyhow!("{}: {error}", self.name))
+    }
+
+    /// Sends a request of the Docker API to the host's Engine or agent.
+    pub async fn ask(
+        &self,
+        to: Swarm,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> anyhow::Result<Value> {
+        let path = path.to_string();
+        self.order(&Order::Ask {
+            to,
+            method,
+            path,
+            body,
+        })
+        .await
+    }
+
+    async fn exchange(&self, order: &str) -> Option<String> {
+        let (input, output) = &mut *self.pipes.lock().await;
+        input.write_all(order.as_bytes()).await.ok()?;
+        loop {
+            let line = output.next_line().await.ok()??;
+            match line.split_once(ANSWER) {
+                Some((_, answer)) => return Some(answer.to_string()),
+                // A terminal echoes the orders, and would show their secrets.
+                None if line.trim() == order.trim() => return None,
+                None => say!("    {}: {line}", self.name),
+            }
+        }
+    }
+}
+
+/// No shell reads the command, and the host name cannot be an option: every node chooses its own name.
+fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
+    ensure!(
+        ssh.contains("{address}") || ssh.contains("{name}"),
+        "--ssh needs {{address}} or {{name}} in the place of the host"
+    );
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+    ensure!(
+        !ssh.contains("{name}") || (host.name.chars().all(is_plain) && !host.name.starts_with('-')),
+        "{:?} is no host name: use {{address}} in --ssh",
+        host.name
+    );
+    let fill = |word: &str| {
+        word.replace("{address}", &host.address.to_string())
+            .replace("{name}", &host.name)
+    };
+    Ok(ssh.split_whitespace().map(fill).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_cannot_put_options_into_the_command() {
+        let host = |name: &str| Host {
+            id: "id".to_string(),
+            name: name.to_string(),
+            address: [192, 0, 2, 1].into(),
+            spec: Default::default(),
+        };
+        let command = |ssh, name| command_for(ssh, &host(name)).map(|words| words.join("|")).ok();
+        assert_eq!(
+            command("ssh me@{name} sudo", "web-1").unwrap(),
+            "ssh|me@web-1|sudo"
+        );
+        assert_eq!(
+            command("ssh {address}", "-oProxyCommand=x").unwrap(),
+            "ssh|192.0.2.1"
+        );
+        assert_eq!(command("ssh {name}", "-oProxyCommand"), None);
+        assert_eq!(command("ssh {name}", "a;b"), None);
+        assert_eq!(command("ssh web-1", "web-1"), None);
+    }
+}

@@ -1,0 +1,108 @@
+//! The orders that `skep migrate` gives to each host of a move, and their answers. `link.rs` sends them, and `serve.rs` carries them
+//! out. All hosts run the same version, so this format may change freely. Orders and answers contain secrets, and are never logged.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skep_network::core::forwarding::table::Passing;
+
+/// Begins a line with an answer. All other lines are for the user.
+pub const ANSWER: &str = "skep-answer: ";
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Every order can be repeated. Bytes are in base64.
+#[derive(Serialize, Deserialize)]
+pub enum Order {
+    /// Answers [`VERSION`].
+    Greet,
+    /// Answers [`Facts`].
+    Look,
+    /// Fails if the host could not move. Answers the host's rules in `DOCKER-USER`.
+    Check {
+        address: IpAddr,
+    },
+    /// Answers the host's rules in `DOCKER-USER`.
+    Firewall,
+    /// Answers what decides the pause of the host's containers.
+    Measure,
+    /// Answers the host's task containers and volumes.
+    Inventory,
+    /// Protects the host's volumes, and these images, from pruning. Answers like `Inventory`.
+    Hold(BTreeSet<String>),
+    Release,
+    /// Copies the files of a manager of Docker Swarm.
+    SaveFiles,
+    RemoveSavedFiles,
+    /// Starts Docker and the agent, which an interrupted command may have stopped.
+    Wake,
+    /// Answers warnings.
+    Pass {
+        table: Passing,
+        own: Ipv4Addr,
+    },
+    EndPassing,
+    /// A request of the Docker API. `Get` answers the response's JSON.
+    Ask {
+        to: Swarm,
+        method: Method,
+        path: String,
+        body: Option<Value>,
+    },
+    /// Answers the encoded state of Skep's swarm.
+    State,
+    /// Proposes encoded commands.
+    Import(Vec<String>),
+    /// Makes the host the only voter of its Docker swarm.
+    ForceNewCluster {
+        address: IpAddr,
+    },
+    LeaveDocker,
+    /// Makes Skep's swarm from an encoded state, as the node `node_id`.
+    Found {
+        state: String,
+        node_id: String,
+        address: IpAddr,
+    },
+    Join {
+        token: String,
+        manager: String,
+        address: IpAddr,
+    },
+    /// Fails if the host could not return.
+    CheckReturn,
+    ReturnToDocker,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Method {
+    Get,
+    Post,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Swarm {
+    Docker,
+    Skep,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Facts {
+    /// `None`: the host is between both swarms.
+    pub swarm: Option<Swarm>,
+    /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
+    pub trouble: String,
+    pub node_id: String,
+    pub is_manager: bool,
+    /// The host is in Docker Swarm, and would start as a manager of that swarm.
+    pub has_manager_certificate: bool,
+    /// The ids of the services that have a running container on the host.
+    pub running: BTreeSet<String>,
+}
+
+impl Facts {
+    pub fn works_in(&self, swarm: Swarm) -> bool {
+        self.swarm == Some(swarm) && self.trouble.is_empty()
+    }
+}

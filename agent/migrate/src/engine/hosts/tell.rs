@@ -1,0 +1,220 @@
+//! The texts about a move of several hosts: the steps of the plan, what runs where, and the way back.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use skep_model::ServiceSpec;
+use skep_orchestrator::state::ClusterState;
+
+use super::mover::{Mover, World};
+use super::orders::Swarm;
+use super::record::{Host, Ids, Phase, Record};
+use crate::core::groups::{Group, groups};
+use crate::core::needs::on_both_sides;
+use crate::core::passing::remarks;
+use crate::core::pause::{self, Container, Measured, Pause};
+use crate::core::served::not_running;
+use crate::core::steps::{Sides, Step};
+use crate::engine::files::backup_of;
+use crate::engine::in_place::saved;
+
+/// The containers of each host, by node id.
+pub type Measures = BTreeMap<String, Measured>;
+
+/// The plan with its steps, up to the step in which the node `until` moves.
+pub fn plan(mover: &Mover, world: &World, measured: &Measures, until: Option<&str>) -> String {
+    let (sides, state) = (world.sides(&mover.record), &world.docker.backup.state);
+    let mut steps = sides.steps(until);
+    let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
+    steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
+    let numbered = steps.iter().zip(1..).map(|(one, number)| {
+        format!(
+            "{number}. {}",
+            step(&sides, one, Some(measured)).replace('\n', "\n   ")
+        )
+    });
+    let both = on_both_sides(state);
+    let both = titles(state, |group| group.services.is_subset(&both));
+    let mut meanwhile = remarks(state);
+    meanwhile.extend(
+        both.map(|title| format!("{title}: runs on both sides. Deploy it in Docker Swarm until the end")),
+    );
+    let without_ipv4 = mover.record.hosts.iter().filter(|host| !host.address.is_ipv4());
+    meanwhile.extend(
+        without_ipv4.map(|host| format!("{} has an IPv6 address, and passes no ports on", host.name)),
+    );
+    let first = steps.first().filter(|_| mover.record.moved.is_empty());
+    if let Some(Step::Switch { hosts, .. }) = first
+        && !mover.record.hosts_of(hosts).any(Host::is_manager)
+    {
+        let names = sides.names(hosts);
+        meanwhile.push(format!(
+            "a worker ({names}) manages Skep's swarm and holds its secrets, until a manager has moved"
+        ));
+    }
+    mover.reader.plan(&world.old, &world.docker)
+        + &section("During the move", meanwhile)
+        + &section("Steps", numbered.collect())
+}
+
+fn section(heading: &str, lines: Vec<String>) -> String {
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("\n\n{heading}:\n  {}", lines.join("\n").replace('\n', "\n  ")),
+    }
+}
+
+fn titles(state: &ClusterState, is_meant: impl Fn(&Group) -> bool) -> impl Iterator<Item = String> {
+    groups(state)
+        .into_iter()
+        .filter(is_meant)
+        .map(|group| group.title())
+}
+
+/// With `measured`, each pause has its estimate.
+pub fn step(sides: &Sides, step: &Step, measured: Option<&Measures>) -> String {
+    let (hosts, groups) = match step {
+        Step::Overlap(groups) => {
+            let lines = groups.iter().map(|group| format!("\n  {}", group.title()));
+            return format!(
+                "Without a pause, these run on both sides for a moment:{}",
+                String::from_iter(lines)
+            );
+        }
+        Step::Switch { hosts, groups } => (hosts, groups),
+    };
+    let head = match hosts.len() {
+        0 => "No host moves.".to_string(),
+        1 => format!("{} moves.", sides.names(hosts)),
+        _ => format!("{} move together.", sides.names(hosts)),
+    };
+    let line = |group: &Group| {
+        let data = match sides.names(&sides.data_hosts(group)) {
+            names if names.is_empty() => String::new(),
+            names => format!("; its data is on {names}"),
+        };
+        let time = measured.map(|measured| format!(" for {}", pause(sides, hosts, group, measured)));
+        format!("\n  {} pauses{}{data}", group.title(), time.unwrap_or_default())
+    };
+    head + &String::from_iter(groups.iter().map(line))
+}
+
+/// The group waits for its own containers, and for those of the `hosts` that move with it.
+fn pause(sides: &Sides, hosts: &Ids, group: &Group, measured: &Measures) -> Pause {
+    let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
+    let mut all = Measured::default();
+    for (id, host) in measured {
+        let is_own = |container: &Container| {
+            specs
+                .iter()
+                .any(|spec| container.service.as_ref() == Some(&spec.name))
+        };
+        let counted = host
+            .containers
+            .iter()
+            .filter(|container| hosts.contains(id) || is_own(container));
+        all.containers.extend(counted.cloned());
+        all.cpus = all.cpus.max(host.cpus);
+        all.has_start_interval |= host.has_start_interval;
+    }
+    match hosts.is_empty() {
+        true => pause::of_services(&specs, &all),
+        false => pause::of_host(&specs, &all, None),
+    }
+}
+
+pub fn phase(record: &Record) -> String {
+    let names = |ids: &Ids| Vec::from_iter(record.hosts_of(ids).map(|host| host.name.as_str())).join(", ");
+    let count = format!(
+        "{} of {} hosts have moved to Skep.",
+        record.moved.len(),
+        record.hosts.len()
+    );
+    match &record.phase {
+        Phase::BetweenSteps => count,
+        Phase::Switching { hosts, .. } if hosts.is_empty() => {
+            format!(
+                "{count} A step is not finished, and its services may not run: `skep migrate run` goes on."
+            )
+        }
+        Phase::Switching { hosts, .. } => format!(
+            "{count} The step of {} is not finished, and its services may not run: `skep migrate run` goes on.",
+            names(hosts)
+        ),
+        Phase::Done => "All hosts have moved to Skep.".to_string(),
+        Phase::Undoing { .. } => {
+            "The move is half undone, and services may not run: `skep migrate undo` goes on.".to_string()
+        }
+    }
+}
+
+/// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an unfinished step.
+pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
+    let host = |host: &Host| {
+        let facts = &world.facts[&host.id];
+        let role = if facts.is_manager { "manager" } else { "worker" };
+        let role = if facts.trouble.is_empty() {
+            role
+        } else {
+            facts.trouble.as_str()
+        };
+        match facts.swarm {
+            Some(Swarm::Docker) => format!("{}: Docker Swarm, {role}", host.name),
+            Some(Swarm::Skep) => format!("{}: Skep, {role}", host.name),
+            None => format!("{}: between both", host.name),
+        }
+    };
+    let (docker, skep) = (&world.docker.backup.state, &world.skep);
+    let is_in = |state: &ClusterState, id: &String| state.services.contains_key(id);
+    let is_shared = |group: &Group| {
+        group
+            .services
+            .iter()
+            .all(|id| is_in(docker, id) && is_in(skep, id))
+    };
+    let mut missing: Vec<String> = skep
+        .services
+        .keys()
+        .filter_map(|id| not_running(skep, id, &record.places))
+        .collect();
+    if let Phase::Switching { services, .. } = &record.phase {
+        let between = services
+            .iter()
+            .filter(|id| !is_in(docker, id) && !is_in(skep, id));
+        let name = |id: &String| {
+            sealed
+                .services
+                .get(id)
+                .map_or(id.clone(), |service| service.spec.name.clone())
+        };
+        missing
+            .extend(between.map(|id| format!("{}: in neither swarm until the step is finished", name(id))));
+    }
+    let sections = [
+        section("Hosts", record.hosts.iter().map(host).collect()),
+        section(
+            "In Docker Swarm; deploy these there",
+            titles(docker, |group| !is_shared(group)).collect(),
+        ),
+        section(
+            "On both sides; deploy these in Docker Swarm",
+            titles(docker, is_shared).collect(),
+        ),
+        section(
+            "In Skep; deploy these on its manager",
+            titles(skep, |group| !is_shared(group)).collect(),
+        ),
+        section("Not running", missing),
+    ];
+    sections.concat().trim_start().to_string()
+}
+
+pub fn way_back(folder: &Path) -> String {
+    format!(
+        "`skep migrate undo` on this host goes back to Docker Swarm. When you no longer need that, delete {} on every host: on this \
+         host, it has all old secrets. Delete {} too, and {} on the old managers.",
+        saved(folder).display(),
+        Record::path(folder).display(),
+        backup_of(folder).display()
+    )
+}

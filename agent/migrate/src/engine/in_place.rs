@@ -1,0 +1,286 @@
+//! `skep migrate run` converts a single-host swarm to Skep in place, and `undo.rs` converts it back.
+//!
+//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the folder `swarm` is renamed. That rename alone decides whether
+//! Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use serde_json::Value;
+use skep_client::prompt::confirm;
+use skep_common::{disk, or_empty};
+use skep_docker::engine::Engine;
+use skep_docker::socket::switch;
+use skep_host::core::own_addresses::is_here;
+use skep_host::docker_socket::of_engine;
+use skep_host::io::system::interfaces;
+use skep_host::io::systemd::systemctl;
+use skep_host::say;
+use skep_model::Node;
+use skep_model::restore::AddressOptions;
+use skep_orchestrator::state::node_name;
+use tokio::time::{Instant, sleep};
+
+use super::parcel::Parcel;
+use super::progress::{self, Counts};
+use super::reading::{Consent, Reader, docker_folder, hand_over, is_in_docker_swarm, remember_data_root};
+use super::retry::retry;
+use super::verify::{self, BaselineFile};
+use super::{back, drain, files, holds, inventory, measure};
+use crate::core::old::OldSwarm;
+use crate::core::translate::Translated;
+
+pub const HALF_MOVED: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
+                              `skep migrate run` goes on, and `skep migrate undo` goes back";
+pub const HALF_BACK: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
+                             --discard-changes, it gives up the changes that Docker has not taken yet";
+/// How long the agent may take to answer after its start.
+const AGENT_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Where the old swarm's folder is after the move.
+pub fn saved(folder: &Path) -> PathBuf {
+    folder.with_file_name("swarm.before-skep")
+}
+
+pub async fn is_half_moved(folder: &Path) -> bool {
+    saved(folder).exists() && !progress::get("/info").await.is_ok_and(|info| is_member(&info))
+}
+
+pub fn is_member(info: &Value) -> bool {
+    info["Swarm"]["LocalNodeState"] != "inactive"
+}
+
+pub fn say_way_back(folder: &Path) {
+    if saved(folder).exists() {
+        say!(
+            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {} and {}: \
+             they may have old secrets.",
+            saved(folder).display(),
+            files::backup_of(folder).display()
+        );
+    }
+}
+
+pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOptions) -> anyhow::Result<()> {
+    let folder = docker_folder().await;
+    let (saved, is_in_docker) = (saved(&folder), is_in_docker_swarm(&folder));
+    ensure!(is_in_docker || saved.exists(), "this host is in no Docker swarm");
+    ensure!(
+        !(is_in_docker && saved.exists()),
+        "{} is left from an earlier move: delete it, or move it elsewhere",
+        saved.display()
+    );
+    ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
+    let baseline = BaselineFile::beside(&folder);
+    if !is_in_docker && !is_half_moved(&folder).await {
+        say!("This host has moved already.");
+        progress::show().await?;
+        if !baseline.exists() {
+            return Ok(());
+        }
+        baseline.retain(&back::skep_state().await?.state)?;
+        return finish(&baseline, baseline.wait_for_skep().await).await;
+    }
+    let old = reader.read(if is_in_docker { &folder } else { &saved })?;
+    let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
+    keep_address(only_node(&old)?, &mut addresses)?;
+    switch::check().await?;
+    say!("{}\n", reader.plan(&old, &translated));
+    let mut question = "The services start in Skep. Go on?".to_string();
+    let mut estimate = None;
+    if is_in_docker {
+        // An earlier try may have stopped Docker.
+        start_docker().await?;
+        inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
+        let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
+        say!("{}\n", pause.text());
+        question = format!(
+            "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
+        );
+    }
+    reader.check(&translated, &consent)?;
+    confirm(consent.yes, &question)?;
+    if is_in_docker {
+        files::save(&folder, &files::backup_of(&folder)).await?;
+        baseline.hold_and_record(&translated.backup).await?;
+    }
+    let begin = Instant::now();
+    if is_in_docker {
+        translated = leave_docker(&mut reader, &old, &folder, &consent).await?;
+    }
+    baseline.retain(&translated.backup.state)?;
+    let started = async {
+        switch::take().await?;
+        start_plain_containers().await?;
+        agent_info().await?;
+        hand_over(&translated.backup, addresses).await
+    };
+    started.await.context(HALF_MOVED)?;
+    let compared = baseline.wait_for_skep().await;
+    say!("\nThis host has moved.");
+    if let Some(estimate) = estimate {
+        let (seconds, bound) = (
+            begin.elapsed().as_secs_f64(),
+            if compared.is_ok() { "" } else { "more than " },
+        );
+        say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
+    }
+    progress::show_after(&Counts::of(&old)).await?;
+    say_way_back(&folder);
+    finish(&baseline, compared).await
+}
+
+/// Ends the protection from pruning, unless the comparison has failed.
+async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow::Result<()> {
+    compared.context(verify::FAILED)?;
+    say!("\n{}", verify::PASSED);
+    holds::release().await?;
+    baseline.delete()
+}
+
+/// Stops the tasks and Docker, and takes the swarm away from Docker. Returns the swarm as it was last.
+async fn leave_docker(
+    reader: &mut Reader,
+    old: &OldSwarm,
+    folder: &Path,
+    consent: &Consent,
+) -> anyhow::Result<Translated> {
+    drain::docker(old).await.context(HALF_MOVED)?;
+    stop_docker().await.context(HALF_MOVED)?;
+    let error = match set_aside(reader, folder, consent) {
+        Ok(translated) => return Ok(translated),
+        Err(error) => error,
+    };
+    let resumed = async {
+        start_plain_containers().await?;
+        resume_docker_swarm(reader, folder).await
+    };
+    resumed.await.with_context(|| format!("{error:#}"))?;
+    Err(error.context("this host stays in the Docker swarm"))
+}
+
+/// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration has left.
+pub async fn resume_docker_swarm(reader: &mut Reader, folder: &Path) -> anyhow::Result<()> {
+    drain::undo(&reader.read_quietly(folder)?).await?;
+    let file = BaselineFile::beside(folder);
+    let baseline = file.load()?;
+    let all_run = retry(verify::START_TIMEOUT, async || {
+        let missing = baseline.not_running_in_docker(&reader.read_quietly(folder)?);
+        missing.map_or(Ok(()), |reason| Err(anyhow!(reason)))
+    })
+    .await;
+    if all_run.is_ok() {
+        holds::release().await?;
+        files::remove(&files::backup_of(folder))?;
+    }
+    file.delete()?;
+    all_run.context(holds::NOT_BACK)
+}
+
+fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
+    match old.nodes.as_slice() {
+        [only] => Ok(only),
+        nodes => {
+            let names: Vec<&str> = nodes.iter().map(node_name).collect();
+            bail!(
+                "this swarm has the nodes {} now: repeat the command",
+                names.join(", ")
+            )
+        }
+    }
+}
+
+/// Takes the old manager's address, unless the user has named another. Finds a wrong address before Docker is stopped.
+fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<()> {
+    if !addresses.advertise.is_empty() {
+        return Ok(());
+    }
+    let interfaces = interfaces()?;
+    ensure!(
+        node.address
+            .parse()
+            .is_ok_and(|address| is_here(address, &interfaces)),
+        "no interface of this host has the old manager's address {}: name another with --advertise-addr",
+        node.address
+    );
+    addresses.advertise.clone_from(&node.manager_address);
+    Ok(())
+}
+
+/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then takes the folder away from Docker.
+fn set_aside(reader: &mut Reader, folder: &Path, consent: &Consent) -> anyhow::Result<Translated> {
+    let old = reader.read(folder)?;
+    let translated = reader.translate(&old, Some(only_node(&old)?))?;
+    reader.check(&translated, consent)?;
+    rename(folder, &saved(folder))?;
+    say!("the old swarm is kept in {}", saved(folder).display());
+    Ok(translated)
+}
+
+/// Starts the agent if necessary, and returns what `docker info` shows.
+pub async fn agent_info() -> anyhow::Result<Value> {
+    systemctl(&["start", "skep.service"]).await?;
+    let end = Instant::now() + AGENT_PATIENCE;
+    loop {
+        match progress::get("/info").await {
+            Err(_) if Instant::now() < end => sleep(Duration::from_millis(200)).await,
+            answer => return answer,
+        }
+    }
+}
+
+/// The file that lists the containers which ran before Docker was stopped and belong to no service, and the names in that file.
+async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
+    let path = docker_folder().await.with_file_name("swarm.plain-containers");
+    let names = or_empty(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
+    let names = String::from_utf8_lossy(&names)
+        .lines()
+        .map(String::from)
+        .collect();
+    Ok((path, names))
+}
+
+/// Notes the plain containers on disk, so that [`start_plain_containers`] finds them after a crash, too.
+pub async fn stop_docker() -> anyhow::Result<()> {
+    // An earlier try may have stopped Docker.
+    start_docker().await?;
+    remember_data_root().await?;
+    let (path, mut names) = plain_containers().await?;
+    names.extend(Engine::new(of_engine(None)).running_plain_containers().await?);
+    disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
+    say!("stopping Docker and its containers");
+    // Units that need Docker would be stopped with it, and not started again.
+    systemctl(&[
+        "stop",
+        "--job-mode=ignore-requirements",
+        "docker.service",
+        "docker.socket",
+    ])
+    .await
+}
+
+pub async fn start_docker() -> anyhow::Result<()> {
+    // A few restarts within a minute count as a failure.
+    systemctl(&["reset-failed", "docker.service", "docker.socket"]).await?;
+    systemctl(&["start", "docker.socket", "docker.service"]).await
+}
+
+/// Starts Docker, and the containers that [`stop_docker`] has noted. Docker itself starts only containers with a restart policy. A
+/// container that does not start is named, and the move goes on.
+pub async fn start_plain_containers() -> anyhow::Result<()> {
+    start_docker().await?;
+    let (engine, (path, names)) = (Engine::new(of_engine(None)), plain_containers().await?);
+    for name in &names {
+        if let Err(error) = engine.start(name).await {
+            say!("the container {name} ran before, and does not start again: {error}");
+        }
+    }
+    disk::remove(&path).with_context(|| format!("remove {}", path.display()))
+}
+
+/// The rename is on the disk when this returns.
+pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let renamed = disk::rename(from, to);
+    renamed.with_context(|| format!("rename {} to {}", from.display(), to.display()))
+}

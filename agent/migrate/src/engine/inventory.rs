@@ -1,0 +1,76 @@
+//! Reads this host's task containers, volumes and images from its Docker Engine.
+
+use serde_json::Value;
+use skep_client::json::{list, text};
+use skep_docker::engine::create::label;
+use skep_host::docker_socket::of_engine;
+use skep_host::say;
+
+use super::engine_api::Api;
+use crate::core::inventory::{Inventory, TaskContainer, anonymous_volumes};
+
+pub async fn read() -> anyhow::Result<Inventory> {
+    let socket = of_engine(None);
+    let (volumes, images) = (
+        Api(&socket).get("/volumes").await?,
+        Api(&socket).get("/images/json").await?,
+    );
+    let is_local = |volume: &&Value| {
+        volume["Driver"] == "local"
+            && volume["Options"]
+                .as_object()
+                .is_none_or(|options| options.is_empty())
+    };
+    let volumes = list(&volumes["Volumes"]).iter().filter(is_local);
+    let images = list(&images).iter().filter(|image| !is_pulled(image));
+    Ok(Inventory {
+        tasks: containers().await?.iter().filter_map(task).collect(),
+        local_volumes: volumes.map(|volume| text(&volume["Name"])).collect(),
+        local_images: images.map(|image| text(&image["Id"])).collect(),
+    })
+}
+
+/// Whether the image is known to come from a registry. The containerd image store cannot tell: it lists the id of every image as its
+/// digest.
+fn is_pulled(image: &Value) -> bool {
+    let id = text(&image["Id"]);
+    list(&image["RepoDigests"])
+        .iter()
+        .any(|digest| !text(digest).ends_with(&id))
+}
+
+/// `hosts` are names with their inventories.
+pub fn show_anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) {
+    if let Some(text) = anonymous_volumes(hosts) {
+        say!("{text}\n");
+    }
+}
+
+/// All containers of this host, including stopped ones.
+pub async fn containers() -> anyhow::Result<Vec<Value>> {
+    Ok(list(&Api(&of_engine(None)).get("/containers/json?all=true").await?).to_vec())
+}
+
+/// `None` if the container belongs to no service, or to one of Skep's own services, whose images and files the agent makes itself.
+pub fn task(container: &Value) -> Option<TaskContainer> {
+    if text(&container["Image"]).starts_with("skep-own:") {
+        return None;
+    }
+    let labels = &container["Labels"];
+    let mount = |mount: &Value| {
+        let source = match mount["Type"].as_str()? {
+            "volume" => &mount["Name"],
+            "bind" => &mount["Source"],
+            _ => return None,
+        };
+        Some((text(&mount["Destination"]), text(source)))
+    };
+    Some(TaskContainer {
+        task_id: labels[label::TASK_ID].as_str()?.to_string(),
+        service_id: labels[label::SERVICE_ID].as_str()?.to_string(),
+        service_name: text(&labels[label::SERVICE_NAME]),
+        is_running: matches!(container["State"].as_str(), Some("running" | "paused")),
+        image_id: text(&container["ImageID"]),
+        mounts: list(&container["Mounts"]).iter().filter_map(mount).collect(),
+    })
+}

@@ -1,0 +1,141 @@
+//! Measures what decides the pause of a move: which containers ignore their stop signal, how long they took to start and to become
+//! healthy, which images are missing, and how long Docker took to start. Changes nothing. `migrate/src/core/pause.rs` adds it up.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::str::FromStr;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use skep_client::json::{list, text};
+use skep_host::docker_socket::of_engine;
+use skep_host::io::systemd::property;
+use skep_model::ServiceSpec;
+use skep_orchestrator::state::ClusterState;
+
+use super::engine_api::Api;
+use crate::core::pause::{self, Container, Measured, Pause};
+
+/// Docker keeps this many results of a health check.
+const HEALTH_LOG: usize = 5;
+
+/// The pause of this host if it moves in place with these services.
+///
+/// # Errors
+/// When the Docker Engine does not answer.
+pub async fn in_place(state: &ClusterState) -> anyhow::Result<Pause> {
+    let specs: Vec<&ServiceSpec> = state.services.values().map(|service| &service.spec).collect();
+    let measured = containers(&of_engine(None), &specs).await?;
+    Ok(pause::of_host(&specs, &measured, docker_start().await))
+}
+
+/// Looks at the running containers of this host, and for the images of `specs`. `socket` is that of the Docker Engine.
+///
+/// # Errors
+/// When the Docker Engine does not answer.
+pub async fn containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result<Measured> {
+    let api = Api(socket);
+    let info = api.get("/info").await?;
+    let major = text(&info["ServerVersion"])
+        .split('.')
+        .next()
+        .and_then(|major| major.parse::<u32>().ok());
+    let mut measured = Measured {
+        cpus: info["NCPU"]
+            .as_u64()
+            .and_then(|count| count.try_into().ok())
+            .unwrap_or(1),
+        has_start_interval: major >= Some(25),
+        ..Measured::default()
+    };
+    for row in list(&api.get("/containers/json").await?) {
+        let inspected = api
+            .find(&format!("/containers/{}/json", text(&row["Id"])))
+            .await?;
+        measured.containers.extend(inspected.as_ref().map(container));
+    }
+    let images: BTreeSet<&String> = specs.iter().map(|spec| &spec.task.container.image).collect();
+    for image in images {
+        // The Engine refuses a name that is no valid reference. Such an image is missing, too.
+        if !matches!(api.find(&format!("/images/{image}/json")).await, Ok(Some(_))) {
+            measured.missing_images.insert(image.clone());
+        }
+    }
+    Ok(measured)
+}
+
+fn container(inspected: &Value) -> Container {
+    let (config, state) = (&inspected["Config"], &inspected["State"]);
+    let of_process =
+        |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", state["Pid"])).unwrap_or_default();
+    let status = of_process("status");
+    let checks = list(&state["Health"]["Log"]);
+    let first_good = checks.iter().find(|check| check["ExitCode"] == 0);
+    let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG);
+    // An init such as tini waits for signals without a handler, and passes them on.
+    let has_init = inspected["HostConfig"]["Init"] == true || of_process("wchan").contains("sigtimedwait");
+    let signal = config["StopSignal"].as_str().unwrap_or("SIGTERM");
+    Container {
+        service: config["Labels"]["com.docker.swarm.service.name"]
+            .as_str()
+            .map(String::from),
+        name: text(&inspected["Name"]).trim_start_matches('/').to_string(),
+        ignores_stop_signal: !has_init && ignores(&status, signal),
+        grace: config["StopTimeout"].as_u64().map(Duration::from_secs),
+        start: between(&inspected["Created"], &state["StartedAt"]),
+        health: serde_json::from_value(config["Healthcheck"].clone()).ok(),
+        healthy_after: first_good.and_then(|check| between(&state["StartedAt"], &check["End"])),
+    }
+}
+
+/// The first process of a container gets a signal only if it has a handler for it, or has blocked it in order to wait for it
+/// (pid_namespaces(7)). `status` is the process's file in `/proc`. Returns false if that file or the signal is unknown.
+fn ignores(status: &str, signal: &str) -> bool {
+    let name = format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG"));
+    let number = signal
+        .parse()
+        .ok()
+        .or(Signal::from_str(&name).ok().map(|signal| signal as u32));
+    let Some(number @ 1..=64) = number.filter(|number| *number != Signal::SIGKILL as u32) else {
+        return false;
+    };
+    let lacks = |key: &str| {
+        let mask = status.lines().find_map(|line| line.strip_prefix(key));
+        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+        mask.is_some_and(|mask| mask & (1 << (number - 1)) == 0)
+    };
+    lacks("SigCgt:") && lacks("SigBlk:")
+}
+
+fn between(from: &Value, to: &Value) -> Option<Duration> {
+    let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
+    time(to)?.duration_since(time(from)?).try_into().ok()
+}
+
+/// How long the last start of Docker's unit took. `None` on a host without systemd.
+async fn docker_start() -> Option<Duration> {
+    let micros = async |name: &str| property("docker.service", name).await.ok()?.parse::<u64>().ok();
+    let begin = micros("ExecMainStartTimestampMonotonic")
+        .await
+        .filter(|time| *time > 0)?;
+    let end = micros("ActiveEnterTimestampMonotonic").await?;
+    end.checked_sub(begin).map(Duration::from_micros)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_without_a_handler_is_ignored() {
+        let catches_quit = "Name:\tnginx\nSigBlk:\t0000000000000000\nSigCgt:\t0000000000000004\n";
+        for signal in ["SIGQUIT", "quit", "3", "SIGKILL", "SIGRTMIN+3"] {
+            assert!(!ignores(catches_quit, signal), "{signal}");
+        }
+        assert!(ignores(catches_quit, "SIGTERM"));
+        assert!(!ignores("SigBlk:\t4000\nSigCgt:\t0\n", "SIGTERM"));
+        assert!(!ignores("", "SIGTERM"));
+    }
+}

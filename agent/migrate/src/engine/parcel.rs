@@ -1,0 +1,107 @@
+//! Keeps a swarm's state on disk while `skep migrate` is at work, because services have left one side before the other side has their
+//! state. The state is sealed like a backup, and lies in Docker's data root. Its key lies in `/etc/skep`, so that a copy of either
+//! folder shows no secret.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use skep_common::{disk, if_found};
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::level;
+
+const KEY: &str = "/etc/skep/migrate-undo.key";
+
+pub struct Parcel {
+    file: PathBuf,
+    key: PathBuf,
+}
+
+impl Parcel {
+    /// `folder` is Docker's folder `swarm`.
+    pub fn beside(folder: &Path) -> Parcel {
+        Parcel {
+            file: folder.with_file_name("swarm.from-skep"),
+            key: PathBuf::from(KEY),
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        disk::exists(&self.file)
+    }
+
+    /// The state is on the disk when this returns. After a power cut, the parcel has the old or the new state.
+    pub fn store(&self, backup: &Backup) -> anyhow::Result<()> {
+        let key = match self.read_key()? {
+            Some(key) => key,
+            None => {
+                let key = BackupKey::new(rand::random());
+                let folder = self.key.parent().map_or(Ok(()), disk::make_folder);
+                let written = folder.and_then(|()| disk::replace(&self.key, key.text().as_bytes()));
+                written.with_context(|| format!("write {}", self.key.display()))?;
+                key
+            }
+        };
+        let sealed = backup.seal(&key, rand::random())?;
+        disk::replace(&self.file, &sealed).with_context(|| format!("write {}", self.file.display()))
+    }
+
+    pub fn load(&self) -> anyhow::Result<Option<Backup>> {
+        let reading = || format!("read {}", self.file.display());
+        let Some(sealed) = if_found(disk::read(&self.file)).with_context(reading)? else {
+            return Ok(None);
+        };
+        let missing = || format!("{}: its key {} is missing", reading(), self.key.display());
+        let key = self.read_key()?.with_context(missing)?;
+        Ok(Some(
+            Backup::open(&sealed, &key, level::NEWEST).with_context(reading)?,
+        ))
+    }
+
+    /// The key goes last, because a state without its key could not be used to go on.
+    pub fn delete(&self) -> anyhow::Result<()> {
+        for path in [
+            &disk::draft_of(&self.file),
+            &self.file,
+            &disk::draft_of(&self.key),
+            &self.key,
+        ] {
+            disk::remove(path).with_context(|| format!("remove {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    fn read_key(&self) -> anyhow::Result<Option<BackupKey>> {
+        let reading = || format!("read {}", self.key.display());
+        let text = if_found(disk::read(&self.key)).with_context(reading)?;
+        let key = text.map(|text| BackupKey::parse(&String::from_utf8_lossy(&text)));
+        key.transpose().with_context(reading)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_opens_only_with_its_key_and_both_are_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let parcel = Parcel {
+            file: folder.path().join("state"),
+            key: folder.path().join("etc/key"),
+        };
+        assert!(parcel.load().unwrap().is_none());
+        let backup = Backup {
+            made_at: 1,
+            node_id: "swordfish".to_string(),
+            state: Default::default(),
+        };
+        parcel.store(&backup).unwrap();
+        assert!(!String::from_utf8_lossy(&disk::read(&parcel.file).unwrap()).contains("swordfish"));
+        assert_eq!(parcel.load().unwrap().unwrap().node_id, "swordfish");
+        disk::remove(&parcel.key).unwrap();
+        assert!(parcel.load().err().unwrap().to_string().contains("is missing"));
+        parcel.store(&backup).unwrap();
+        parcel.delete().unwrap();
+        assert!(!parcel.exists() && !parcel.key.exists());
+    }
+}

@@ -1,0 +1,276 @@
+//! Steps that the `skep migrate` commands share. The commands read the old swarm's files, using that swarm's unlock key, and ask the
+//! user for confirmation. They then pass the translated swarm to the agent, which restores it like a backup.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use skep_client::prompt::{confirm, hidden_answer};
+use skep_client::restore;
+use skep_common::disk;
+use skep_docker::engine::Engine;
+use skep_docker::socket::switch;
+use skep_host::docker_socket::of_engine;
+use skep_host::io::firewall::{run, saved, saved_v6};
+use skep_host::io::system::hostname;
+use skep_host::{say, say_error};
+use skep_manager::{Clock, new_keys};
+use skep_model::Node;
+use skep_model::id::object_id;
+use skep_model::restore::AddressOptions;
+use skep_orchestrator::backup::{Backup, BackupKey};
+
+use super::engine_api::Api;
+use crate::core::firewall::{Allowed, HostRules, Listings};
+use crate::core::inventory::HostVolumes;
+use crate::core::notes::Loss;
+use crate::core::old::OldSwarm;
+use crate::core::plan;
+use crate::core::seal::KeyError;
+use crate::core::store::{Store, StoreError, Unconfirmed};
+use crate::core::translate::{Start, Translated, translate};
+use crate::io::folder;
+
+/// Docker's data root when `skep migrate` last stopped it. After a reboot, Docker runs again.
+const DATA_ROOT: &str = "/run/skep-migrate.data-root";
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Source {
+    /// Read the unlock key of a swarm with autolock from this file, instead of from standard input
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Also take the last changes that a majority of the old managers may not have confirmed
+    #[arg(long)]
+    with_unconfirmed: bool,
+    /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks separated by commas. Can be repeated
+    #[arg(long, value_name = "[SERVICE=]NETWORKS")]
+    allow: Vec<Allowed>,
+}
+
+impl Source {
+    /// Reads a swarm with its very last change, as the manager itself does when it goes on.
+    pub fn newest(key_file: Option<PathBuf>) -> Source {
+        Source {
+            key_file,
+            with_unconfirmed: true,
+            allow: Vec::new(),
+        }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Consent {
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Go on although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the kinds in brackets
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    pub accept_loss: Vec<Loss>,
+}
+
+/// Where this host's Docker Engine keeps its swarm.
+pub async fn docker_folder() -> PathBuf {
+    let root = match Engine::new(of_engine(None)).info().await {
+        Ok(info) => info.data_root,
+        Err(_) => std::fs::read_to_string(DATA_ROOT).map_or_else(|_| switch::data_root(), PathBuf::from),
+    };
+    root.join("swarm")
+}
+
+/// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings lack one that is set by
+/// `dockerd --data-root`.
+pub async fn remember_data_root() -> anyhow::Result<()> {
+    let root = Engine::new(of_engine(None)).info().await?.data_root;
+    disk::replace_unsynced(Path::new(DATA_ROOT), root.as_os_str().as_encoded_bytes())
+        .with_context(|| format!("write {DATA_ROOT}"))
+}
+
+/// Whether an Engine with this folder starts in Swarm mode.
+pub fn is_in_docker_swarm(folder: &Path) -> bool {
+    folder.join("docker-state.json").exists()
+}
+
+/// Who may connect to published ports, and which host has which volumes. A move of several hosts remembers this, because a host can lose its rules with a restart.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+pub struct Choices {
+    pub allow: Vec<Allowed>,
+    /// The result of [`host_rules`] on each host.
+    pub firewalls: Vec<HostRules>,
+    pub volumes: HostVolumes,
+}
+
+/// Reads this host's firewall and routes.
+pub async fn host_rules() -> anyhow::Result<HostRules> {
+    let listings = async |filters: Vec<String>, family: &str| {
+        let routes = run("ip", &[family, "-oneline", "route", "show", "table", "all"]).await?;
+        let routes = routes.context("the command ip is missing: install iproute2")?;
+        anyhow::Ok(Listings { filters, routes })
+    };
+    // A kernel without IPv6 has neither its rules nor its routes.
+    let v6 = match Path::new("/proc/net/if_inet6").exists() {
+        true => listings(saved_v6().await?, "-6").await?,
+        false => Listings::default(),
+    };
+    Ok(HostRules {
+        host: hostname()?,
+        v4: listings(saved().await?, "-4").await?,
+        v6,
+        nat: run("iptables-save", &["-t", "nat"]).await?.unwrap_or_default(),
+        dockerd_flags: dockerd_flags()
+            .context("read the command line of dockerd")?
+            .into_iter()
+            .collect(),
+    })
+}
+
+/// Empty if dockerd does not run. The values are left out, because they may hold passwords.
+fn dockerd_flags() -> std::io::Result<Vec<String>> {
+    let read = |path: &str| skep_common::or_empty(std::fs::read_to_string(path));
+    let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
+        return Ok(Vec::new());
+    };
+    let command = read(&format!("/proc/{pid}/cmdline"))?;
+    let names = command
+        .split('\0')
+        .filter_map(|argument| argument.split('=').next());
+    Ok(names
+        .filter(|name| name.starts_with("--"))
+        .map(String::from)
+        .collect())
+}
+
+#[derive(Clone)]
+pub struct Reader {
+    /// Set while a working swarm moves host by host.
+    is_following: bool,
+    /// Set if the swarm is known to have a leader.
+    is_working: bool,
+    source: Source,
+    /// The user is asked only once.
+    unlock_key: Option<String>,
+    /// The firewalls whose rules in `DOCKER-USER` become allow lists. At first, this is only that of this host.
+    firewalls: Vec<HostRules>,
+    volumes: HostVolumes,
+}
+
+impl Reader {
+    pub async fn new(source: Source) -> anyhow::Result<Reader> {
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "only root can read the old swarm and the firewall: use sudo"
+        );
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+        };
+        Ok(Reader {
+            unlock_key: source.key_file.as_ref().map(read).transpose()?,
+            firewalls: vec![host_rules().await?],
+            volumes: HostVolumes::new(),
+            is_following: false,
+            is_working: false,
+            source,
+        })
+    }
+
+    /// From now on, reads a working swarm whose services leave it one after the other. Returns `choices` with the user's options added.
+    pub fn follow(&mut self, mut choices: Choices) -> Choices {
+        choices
+            .allow
+            .retain(|earlier| !self.source.allow.contains(earlier));
+        choices.allow.append(&mut self.source.allow);
+        self.source.allow.clone_from(&choices.allow);
+        self.firewalls.clone_from(&choices.firewalls);
+        self.volumes.clone_from(&choices.volumes);
+        self.is_following = true;
+        choices
+    }
+
+    /// If this host's Docker swarm has a leader, it will confirm its last change. The files alone cannot show that.
+    pub async fn trust_working_swarm(&mut self, folder: &Path) {
+        self.is_working = is_in_docker_swarm(folder) && Api(&of_engine(None)).get("/nodes").await.is_ok();
+    }
+
+    pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
+        say_error!("reading {}", path.display());
+        self.read_quietly(path)
+    }
+
+    pub fn read_quietly(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
+        let files = folder::read(path)?;
+        let unconfirmed = match self.source.with_unconfirmed {
+            _ if self.is_following || self.is_working => Unconfirmed::Trust,
+            true => Unconfirmed::Take,
+            false => Unconfirmed::Leave,
+        };
+        let mut store = Store::read(&files, self.unlock_key.as_deref(), unconfirmed);
+        if let Err(StoreError::Key(KeyError::Locked)) = store {
+            let key = hidden_answer("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
+            ensure!(
+                !key.is_empty(),
+                "{}: enter it, or use --key-file",
+                KeyError::Locked
+            );
+            store = Store::read(&files, Some(self.unlock_key.insert(key).as_str()), unconfirmed);
+        }
+        Ok(OldSwarm::read(
+            &store.with_context(|| path.display().to_string())?,
+        ))
+    }
+
+    /// `own` is the old node that this host is.
+    pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translated> {
+        let mut allowed = self.source.allow.clone();
+        if self.is_following {
+            let is_there = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
+            allowed.retain(|allowed| allowed.service.as_ref().is_none_or(is_there));
+        }
+        let start = Start {
+            keys: new_keys()?,
+            node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
+            allowed,
+            firewalls: self.firewalls.clone(),
+            volumes: self.volumes.clone(),
+            now: Clock::default().now(),
+        };
+        Ok(translate(old, &start)?)
+    }
+
+    pub fn plan(&self, old: &OldSwarm, translated: &Translated) -> String {
+        plan::text(old, translated)
+    }
+
+    /// Shows the plan, and fails unless the user has agreed to all of it.
+    pub fn agree(
+        &self,
+        old: &OldSwarm,
+        translated: &Translated,
+        consent: &Consent,
+        question: &str,
+    ) -> anyhow::Result<()> {
+        say!("{}\n", self.plan(old, translated));
+        self.check(translated, consent)?;
+        confirm(consent.yes, question)
+    }
+
+    /// Fails if the move would open ports or lose something, and the options do not allow that.
+    pub fn check(&self, translated: &Translated, consent: &Consent) -> anyhow::Result<()> {
+        ensure!(
+            translated.firewall.unanswered.is_empty(),
+            "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNANSWERED): say with --allow who may connect"
+        );
+        Ok(translated.notes.check(&consent.accept_loss)?)
+    }
+}
+
+/// Has the agent start the swarm. The backup and its key exist only in memory.
+pub async fn hand_over(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
+    say!("starting the swarm in Skep");
+    let key = BackupKey::new(rand::random());
+    restore::send(backup.seal(&key, rand::random())?, &key, addresses).await?;
+    let cluster = backup.state.cluster.as_ref();
+    if cluster.is_some_and(|cluster| !cluster.unlock_key.is_empty()) {
+        say!(
+            "This swarm still locks its managers. Check that you have the key that `docker swarm unlock-key` shows."
+        );
+    }
+    Ok(())
+}

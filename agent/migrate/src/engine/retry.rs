@@ -1,0 +1,39 @@
+//! Repeats an action of `skep migrate` until it succeeds, and tells the user what the command waits for.
+
+use std::time::Duration;
+
+use skep_host::say;
+use tokio::time::{Instant, sleep};
+
+const INTERVAL: Duration = Duration::from_millis(300);
+/// How often the user is told what the command waits for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The connection to a host has ended, so repeating the request is useless.
+#[derive(Debug, thiserror::Error)]
+#[error("no connection to {0}")]
+pub struct Lost(pub String);
+
+/// Repeats `attempt` until it succeeds, a link is lost, or the timeout expires. Shows the last error from time to time.
+pub async fn retry<T>(
+    timeout: Duration,
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let begin = Instant::now();
+    let mut report = begin + REPORT_INTERVAL;
+    loop {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) if error.is::<Lost>() => return Err(error),
+            Err(error) if begin.elapsed() >= timeout => {
+                return Err(error.context(format!("waited for {} s", timeout.as_secs())));
+            }
+            Err(error) if Instant::now() >= report => {
+                say!("    waiting: {error:#}");
+                report = Instant::now() + REPORT_INTERVAL;
+            }
+            Err(_) => {}
+        }
+        sleep(INTERVAL).await;
+    }
+}

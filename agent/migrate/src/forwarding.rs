@@ -1,0 +1,107 @@
+//! Passes connections on to other hosts while a swarm moves from Docker Swarm to Skep, so that every host answers every port.
+//!
+//! `skep migrate` calls [`set`] and [`clear`] on each host. They ask the agent's task in [`server`], which also runs beside an Engine
+//! in Swarm mode. [`kernel`] applies the rules of `network/core/passing/`, and `test` finds dead hosts. [`wrong_side`] finds
+//! services that were deployed in Docker Swarm after they had moved.
+
+pub mod kernel;
+pub mod server;
+mod test;
+pub mod wrong_side;
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use skep_host::config::File;
+use skep_host::options::{DEFAULT_SOCKET, DEFAULT_STATE_DIR};
+use skep_network::core::forwarding::host::HostTable;
+use skep_network::core::forwarding::table::Passing;
+use skep_network::io::forwarding_file::PassingFile;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::server::Reply;
+
+/// How long an agent may be away, for example while it changes its mode.
+const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_millis(200);
+
+/// The socket of [`server`], which lies beside the agent's API socket.
+pub fn socket(api_socket: &Path) -> PathBuf {
+    api_socket.with_file_name("passing.sock")
+}
+
+/// Makes this host, whose address in the table is `own`, follow `table` from now on, also after a reboot. Returns warnings for the user.
+///
+/// # Errors
+/// When the table is invalid, the agent does not answer, or the rules cannot be applied.
+pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
+    let table = table.clone();
+    let (host, end) = (HostTable { own, table }, Instant::now() + PATIENCE);
+    loop {
+        match ask(Some(&host)).await {
+            Ok(reply) => return reply.map_err(|reason| anyhow!(reason)),
+            Err(_) if Instant::now() < end => sleep(RETRY).await,
+            Err(error) => {
+                return Err(error.context("this host cannot pass ports on: is skep.service running?"));
+            }
+        }
+    }
+}
+
+/// Ends the passing of ports on this host, with or without an agent. Connections that were passed on through this host end.
+///
+/// # Errors
+/// When the rules or the stored table cannot be removed.
+pub async fn clear() -> anyhow::Result<()> {
+    if ask(None).await.is_err() {
+        kernel::remove(&state_dir()?).await?;
+    }
+    // An agent that has started meanwhile may have read the table.
+    match ask(None).await {
+        Ok(reply) => reply.map(drop).map_err(|reason| anyhow!(reason)),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Tells the user about a move of several hosts that this host takes part in.
+///
+/// # Errors
+/// When the stored table cannot be read, for example by another user than root.
+pub fn under_way() -> anyhow::Result<Option<String>> {
+    let host = PassingFile::new(&state_dir()?).load()?;
+    Ok(host.map(|host| {
+        format!(
+            "a move from Docker Swarm to Skep is under way. Run `skep migrate` only on {}. Until the move ends, each side shows the other \
+             side's hosts as down: do not remove them. If the move was abandoned, `skep migrate release` ends it on this host",
+            host.table.steered_from
+        )
+    }))
+}
+
+/// The agent's state directory, for commands that run beside the agent.
+pub fn state_dir() -> anyhow::Result<PathBuf> {
+    Ok(File::read()?
+        .state_dir()
+        .unwrap_or_else(|| DEFAULT_STATE_DIR.into()))
+}
+
+/// The outer error means that no agent has answered.
+async fn ask(host: Option<&HostTable>) -> anyhow::Result<Reply> {
+    let path = socket(&File::read()?.socket().unwrap_or_else(|| DEFAULT_SOCKET.into()));
+    let call = async {
+        let mut stream = BufReader::new(UnixStream::connect(&path).await?);
+        let request = serde_json::to_string(&host)? + "\n";
+        stream.write_all(request.as_bytes()).await?;
+        let mut line = String::new();
+        stream.read_line(&mut line).await?;
+        anyhow::Ok(serde_json::from_str::<Reply>(&line)?)
+    };
+    let reply = timeout(PATIENCE, call)
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
+    reply.with_context(|| format!("ask the agent at {}", path.display()))
+}

@@ -1,0 +1,75 @@
+//! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in `recorded/`.
+
+mod back;
+mod damage;
+mod first_start;
+mod planners;
+mod settings;
+mod steps;
+
+use std::path::{Path, PathBuf};
+
+use skep_model::{Cluster, Timestamp};
+
+use crate::core::old::OldSwarm;
+use crate::core::store::{Files, Store, StoreError, Unconfirmed};
+use crate::core::translate::{Start, Translated, node_named, translate};
+
+const ENGINES: [&str; 2] = ["debian-12", "debian-13"];
+const NOW: Timestamp = 2_000_000_000_000_000_000;
+
+/// One recorded folder.
+#[derive(Debug)]
+struct Recording(PathBuf);
+
+impl Recording {
+    fn of(engine: &str, name: &str) -> Recording {
+        Recording(
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("recorded")
+                .join(engine)
+                .join(name),
+        )
+    }
+
+    /// The recordings that have the answers of Docker's API beside them.
+    fn all() -> impl Iterator<Item = Recording> {
+        let of = |engine| ["one", "two-locked", "three"].map(|name| Recording::of(engine, name));
+        ENGINES.into_iter().flat_map(of)
+    }
+
+    fn files(&self) -> Files {
+        crate::io::folder::read(&self.0.join("swarm")).unwrap()
+    }
+
+    fn unlock_key(&self) -> Option<String> {
+        std::fs::read_to_string(self.0.join("unlock-key")).ok()
+    }
+
+    fn open(&self, files: &Files) -> Result<Store, StoreError> {
+        Store::read(files, self.unlock_key().as_deref(), Unconfirmed::Leave)
+    }
+
+    fn old(&self) -> OldSwarm {
+        OldSwarm::read(&self.open(&self.files()).unwrap())
+    }
+
+    fn api(&self, page: &str) -> serde_json::Value {
+        serde_json::from_slice(&std::fs::read(self.0.join(format!("{page}.json"))).unwrap()).unwrap()
+    }
+}
+
+fn start(old: &OldSwarm, host: &str) -> Start {
+    Start {
+        keys: Cluster::default(),
+        node_id: node_named(old, host).map_or("new".to_string(), |node| node.id.clone()),
+        allowed: Vec::new(),
+        firewalls: Vec::new(),
+        volumes: Default::default(),
+        now: NOW,
+    }
+}
+
+fn moved(old: &OldSwarm, host: &str) -> Translated {
+    translate(old, &start(old, host)).unwrap()
+}

@@ -1,0 +1,149 @@
+//! The JSON of an alert. Its field `text` is for people, in the form that Slack and Mattermost expect. Its field `alerts` is for
+//! programs.
+
+use serde::Serialize;
+use skep_host::time::time;
+use skep_orchestrator::finding::Severity;
+
+use super::memory::{Due, Known};
+
+/// Alerts in one text; more of them are counted.
+const LINES: usize = 15;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Message {
+    pub text: String,
+    /// The swarm's id.
+    pub swarm: String,
+    pub alerts: Vec<Alert>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Alert {
+    /// The same when it begins and when it ends. Another one if the same fault comes back.
+    pub id: String,
+    pub state: State,
+    /// Kind of fault, as in docs/troubleshooting.md.
+    pub check: String,
+    pub severity: Severity,
+    pub text: String,
+    pub remedy: String,
+    /// RFC 3339.
+    pub since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+}
+
+/// The words that Prometheus has for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    Firing,
+    Resolved,
+}
+
+pub fn message(due: &Due, swarm: &str) -> Message {
+    let begun = due.begun.iter().map(|one| alert(one, State::Firing));
+    let ended = due.ended.iter().map(|one| alert(one, State::Resolved));
+    let alerts: Vec<Alert> = begun.chain(ended).collect();
+    let lines = alerts.iter().take(LINES).map(line);
+    let mut text = lines.collect::<Vec<_>>().join("\n");
+    if let Some(more @ 1..) = alerts.len().checked_sub(LINES) {
+        text.push_str(&format!("\nand {more} more: skep alert ls"));
+    }
+    Message {
+        text: harmless(&text),
+        swarm: swarm.to_string(),
+        alerts,
+    }
+}
+
+pub fn test(swarm: &str, node: &str) -> Message {
+    Message {
+        text: harmless(&format!(
+            "Test: alerts of the swarm arrive here. Node {node} sent this."
+        )),
+        swarm: swarm.to_string(),
+        alerts: Vec::new(),
+    }
+}
+
+fn alert((key, known): &(String, Known), state: State) -> Alert {
+    let finding = &known.finding;
+    Alert {
+        id: format!("{key}/{}", known.since),
+        state,
+        check: finding.id.clone(),
+        severity: finding.severity,
+        text: finding.text.clone(),
+        remedy: finding.remedy.clone(),
+        since: time(known.since),
+        ended: known.gone_at.filter(|_| state == State::Resolved).map(time),
+    }
+}
+
+fn line(alert: &Alert) -> String {
+    match &alert.ended {
+        Some(ended) => format!("Resolved: {} (from {} to {ended})", alert.text, alert.since),
+        None => format!(
+            "Alert: {} (since {})\n    fix: {}",
+            alert.text, alert.since, alert.remedy
+        ),
+    }
+}
+
+/// Chats take `<!channel>` for an order to wake everybody, and errors of containers may have anything in them.
+fn harmless(text: &str) -> String {
+    text.replace('<', "‹").replace('>', "›")
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_orchestrator::faults::Fault;
+    use skep_orchestrator::finding::Finding;
+
+    use super::*;
+    use crate::alerts::core::memory::Memory;
+
+    fn due(count: usize) -> Due {
+        let mut memory = Memory::default();
+        let fault = |number| {
+            let text = format!("service s{number}: <!channel>");
+            Fault::new(
+                &format!("s{number:02}"),
+                Finding::error("service", text, "mend it"),
+            )
+        };
+        memory.observe((0..count).map(fault).collect(), 0, 0);
+        memory.due(0, 0).unwrap()
+    }
+
+    #[test]
+    fn people_and_programs_can_read_it() {
+        let mut due = due(1);
+        let begun = message(&due, "swarm1");
+        assert_eq!(
+            begun.text,
+            "Alert: service s0: ‹!channel› (since 1970-01-01T00:00:00Z)\n    fix: mend it"
+        );
+        let told = serde_json::to_value(&begun).unwrap();
+        assert_eq!(told["alerts"][0]["state"], "firing");
+        assert_eq!(told["alerts"][0]["text"], "service s0: <!channel>");
+        due.ended = std::mem::take(&mut due.begun);
+        due.ended[0].1.gone_at = Some(60);
+        let ended = message(&due, "swarm1");
+        assert!(
+            ended.text.starts_with("Resolved: ") && ended.text.contains("to 1970-01-01T00:01:00Z"),
+            "{}",
+            ended.text
+        );
+        assert_eq!(ended.alerts[0].id, begun.alerts[0].id);
+    }
+
+    #[test]
+    fn a_hundred_faults_are_one_message() {
+        let message = message(&due(100), "");
+        assert!(message.text.ends_with("and 85 more: skep alert ls"));
+        assert_eq!(message.alerts.len(), 100);
+    }
+}

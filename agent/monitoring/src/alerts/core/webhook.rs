@@ -1,0 +1,112 @@
+//! The webhook address that alerts are sent to. It is stored as a secret, because anybody who knows the address can post messages, for
+//! example to a Slack channel. A label on that secret records the sent alerts for the next leader.
+
+use std::fmt;
+use std::sync::Arc;
+
+use http::Uri;
+use serde::{Deserialize, Serialize};
+use skep_model::Payload;
+use skep_orchestrator::state::ClusterState;
+
+use super::memory::Memory;
+
+/// Label of the secret; the value is the server's name, which is no secret.
+pub const WEBHOOK: &str = "skep.alert";
+/// Label of the same secret: what was sent ([`Memory`]).
+pub const SENT: &str = "skep.alert.sent";
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    pub url: String,
+    /// For the header `Authorization`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// Seconds that something must be wrong before it is sent.
+    pub after: i64,
+}
+
+/// Logs must not show it.
+impl fmt::Debug for Webhook {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Webhook({})", host(&self.url).unwrap_or_default())
+    }
+}
+
+/// The name or address of the server, with its port if it has one.
+///
+/// # Errors
+/// What is wrong with the address.
+pub fn host(url: &str) -> Result<String, String> {
+    let expected = "expected an address such as https://hooks.example.com/abc";
+    let uri = url
+        .parse::<Uri>()
+        .map_err(|error| format!("{error}: {expected}"))?;
+    match (uri.scheme_str(), uri.authority()) {
+        (Some("http" | "https"), Some(place)) if place.as_str().contains('@') => {
+            Err("the address has a password in it, which is not sent: use --secret".to_string())
+        }
+        (Some("http" | "https"), Some(place)) => Ok(place.to_string()),
+        _ => Err(format!(
+            "it begins neither with http:// nor with https://: {expected}"
+        )),
+    }
+}
+
+/// What the swarm has stored of alerts.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    pub secret: Arc<Payload>,
+    pub webhook: Webhook,
+    pub memory: Memory,
+}
+
+/// `None`: alerts are off.
+pub fn stored(state: &ClusterState) -> Option<Stored> {
+    let secrets = state.secrets.values();
+    let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK));
+    // While it is replaced there are two.
+    let secret = ours.max_by_key(|secret| (secret.meta.created_at, &secret.id))?;
+    let memory = secret.spec.labels.get(SENT);
+    Some(Stored {
+        webhook: serde_json::from_slice(&secret.spec.data).ok()?,
+        memory: memory
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default(),
+        secret: Arc::clone(secret),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_checked() {
+        assert_eq!(
+            host("https://hooks.slack.com/services/T0/B0/x").as_deref(),
+            Ok("hooks.slack.com")
+        );
+        assert_eq!(host("http://10.0.0.5:9000/a?b=c").as_deref(), Ok("10.0.0.5:9000"));
+        for (url, reason) in [
+            ("hooks.slack.com/services", "http"),
+            ("ftp://example.com/", "neither"),
+            ("https://", ""),
+            ("https://user:word@example.com/", "--secret"),
+            ("", "expected"),
+        ] {
+            let refused = host(url).unwrap_err();
+            assert!(refused.contains(reason), "{url}: {refused}");
+        }
+    }
+
+    #[test]
+    fn logs_do_not_show_the_address() {
+        let webhook = Webhook {
+            url: "https://hooks.slack.com/services/abc".to_string(),
+            token: Some("def".to_string()),
+            after: 120,
+        };
+        assert_eq!(format!("{webhook:?}"), "Webhook(hooks.slack.com)");
+    }
+}

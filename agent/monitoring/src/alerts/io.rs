@@ -1,0 +1,139 @@
+//! Sends an alert to the user's server, and reads the server's answer.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::{Request, StatusCode, Uri};
+use serde::Serialize;
+use skep_host::io::http_client::{Schemes, Web, WebError};
+use tokio::time::timeout;
+
+use crate::alerts::core::message::Message;
+use crate::alerts::core::webhook::Webhook;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+/// Bytes of an answer that are read.
+const ANSWER: usize = 4096;
+/// Characters of an answer that are shown.
+const SHOWN: usize = 200;
+/// Any piece of a secret with this many characters is hidden in an answer. A server may repeat a secret shortened, or with escapes.
+const PIECE: usize = 8;
+
+/// These errors contain neither the webhook's address nor its token, because both are secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum PostError {
+    #[error(transparent)]
+    Web(#[from] WebError),
+    #[error("make the request")]
+    Request(#[from] hyper::http::Error),
+    #[error("make the message")]
+    Message(#[from] serde_json::Error),
+    #[error("it answered {status}{}", colon(.text))]
+    Refused { status: StatusCode, text: String },
+}
+
+fn colon(text: &str) -> String {
+    match text {
+        "" => String::new(),
+        text => format!(": {text}"),
+    }
+}
+
+/// What a server said that took a message.
+#[derive(Clone, Debug, Serialize)]
+pub struct Taken {
+    pub status: u16,
+    pub text: String,
+}
+
+/// # Errors
+/// If the server cannot be reached, or answers anything but success.
+pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostError> {
+    let mut request = Request::post(&webhook.url).header(CONTENT_TYPE, "application/json");
+    if let Some(token) = &webhook.token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    let request = request.body(Full::new(Bytes::from(serde_json::to_vec(message)?)))?;
+    // A new client each time: months may pass between two alerts.
+    let web: Web<Full<Bytes>> = Web::new(None, Schemes::HttpAndHttps, DEADLINE)?;
+    let answer = web.send(request).await?;
+    let status = answer.status();
+    let body = Limited::new(answer.into_body(), ANSWER).collect();
+    // What it says matters less than that it took the message.
+    let body = timeout(DEADLINE, body).await.ok().and_then(Result::ok);
+    let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+    let text = told(&String::from_utf8_lossy(&body), webhook);
+    match status.is_success() {
+        true => Ok(Taken {
+            status: status.as_u16(),
+            text,
+        }),
+        false => Err(PostError::Refused { status, text }),
+    }
+}
+
+/// One line of an answer, without the address and the token if the server repeats them.
+fn told(text: &str, webhook: &Webhook) -> String {
+    let uri: Option<Uri> = webhook.url.parse().ok();
+    let path = uri.as_ref().map(|uri| uri.path().trim_start_matches('/'));
+    let query = uri.as_ref().and_then(Uri::query).unwrap_or_default();
+    let values = query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
+    let secrets = [webhook.token.as_deref(), path, Some(query)];
+    // A short value, such as the 1 of `silent=1`, is no secret.
+    let secrets = secrets
+        .into_iter()
+        .flatten()
+        .chain(values.filter(|value| value.len() >= PIECE / 2));
+    let text = without(text, secrets);
+    let words: Vec<&str> = text.split_whitespace().collect();
+    words.join(" ").chars().take(SHOWN).collect()
+}
+
+/// Replaces each stretch of the text that is a secret, or a piece of one, by three dots.
+fn without<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
+    let text: Vec<char> = text.chars().collect();
+    let mut is_secret = vec![false; text.len()];
+    for secret in secrets.filter(|secret| !secret.is_empty()) {
+        let secret: Vec<char> = secret.chars().collect();
+        let length = secret.len().min(PIECE);
+        let pieces: BTreeSet<&[char]> = secret.windows(length).collect();
+        for (at, window) in text.windows(length).enumerate() {
+            if pieces.contains(window) {
+                is_secret[at..at + length].fill(true);
+            }
+        }
+    }
+    let marked: Vec<(char, bool)> = text.into_iter().zip(is_secret).collect();
+    let stretches = marked.chunk_by(|one, next| one.1 && next.1);
+    let shown = stretches.map(|stretch| match stretch[0] {
+        (character, false) => character.to_string(),
+        (_, true) => "...".to_string(),
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_give_away_neither_the_address_nor_the_token() {
+        let webhook = Webhook {
+            url: "https://hooks.example.com/services/abc?key=k3y5&silent=1".to_string(),
+            token: Some("0123456789/abcdefghij".to_string()),
+            after: 1,
+        };
+        for (answer, shown) in [
+            ("Cannot POST /services/abc\n<br>", "Cannot POST /... <br>"),
+            ("bad key k3y5, error 1", "bad key ..., error 1"),
+            ("got Bearer 0123456789/abcdefghij.", "got Bearer ...."),
+            (r#"{"token":"0123456789\/abcdefghij"}"#, r#"{"token":"...\..."}"#),
+            ("0123456789/a is unknown", "... is unknown"),
+        ] {
+            assert_eq!(told(answer, &webhook), shown);
+        }
+    }
+}

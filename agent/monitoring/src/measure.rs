@@ -1,0 +1,113 @@
+//! Measures CPU, memory, network, disks and dropped packets of this node and its tasks, but only on request (`GET /skep/measure`).
+//! `swarm/src/model/measure.rs` explains each figure.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use skep_common::blocking::blocking;
+use skep_host::causes::chain;
+use skep_model::{DiskMeasure, Measure, TaskMeasure};
+use tokio::time::{Instant, timeout};
+
+use crate::context::{HostContext, NodeContext};
+
+pub mod core;
+pub mod io;
+
+/// How often Docker is asked where its files are, and how long the answer may take.
+const ASKED: Duration = Duration::from_secs(60);
+const ANSWER: Duration = Duration::from_millis(500);
+
+/// What cannot be measured is absent.
+pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) -> Measure {
+    let folders = folders(host_context).await;
+    let address = context.map(|context| context.address.clone()).unwrap_or_default();
+    let pids = context.map(processes).unwrap_or_default();
+    let (host, tasks) = blocking(move || read(&folders, &address, &pids)).await;
+    Measure {
+        at: host_context.clock.now(),
+        host,
+        tasks,
+        drops: match context {
+            Some(context) => drops(context).await,
+            None => BTreeMap::new(),
+        },
+    }
+}
+
+/// Only the disks of this node.
+pub async fn disks(host_context: &HostContext) -> BTreeMap<String, DiskMeasure> {
+    let folders = folders(host_context).await;
+    blocking(move || io::rooms(&folders)).await
+}
+
+/// Those that the agent or Docker needs.
+async fn folders(host_context: &HostContext) -> Vec<PathBuf> {
+    let mut folders = vec![host_context.state_dir.clone()];
+    folders.extend(data_root(host_context).await);
+    folders
+}
+
+/// While Docker does not answer, it is what it said last: a node must tell how it is when that matters most.
+async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
+    let mut known = host_context.data_root.lock().await;
+    if known.as_ref().is_none_or(|(at, _)| at.elapsed() >= ASKED) {
+        match timeout(ANSWER, host_context.engine.info()).await {
+            Ok(Ok(info)) => *known = Some((Instant::now(), info.data_root)),
+            Ok(Err(error)) => {
+                tracing::debug!(error = %chain(&error), "Docker did not say where its files are");
+            }
+            Err(_) => {
+                tracing::debug!("Docker takes long to say where its files are");
+                // Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's load.
+                if let Some((asked_at, _)) = &mut *known {
+                    *asked_at = Instant::now();
+                }
+            }
+        }
+    }
+    known.as_ref().map(|(_, folder)| folder.clone())
+}
+
+/// The first process of each task's container, by task id.
+pub fn processes(context: &NodeContext) -> BTreeMap<String, i64> {
+    let statuses = context.statuses.borrow().clone();
+    let running = statuses.iter().filter_map(|(task, status)| {
+        let container = status.container.as_ref()?;
+        let runs = container.pid > 0 && container.exit_code.is_none();
+        runs.then(|| (task.clone(), container.pid))
+    });
+    running.collect()
+}
+
+fn read(
+    folders: &[PathBuf],
+    address: &str,
+    pids: &BTreeMap<String, i64>,
+) -> (skep_model::HostMeasure, BTreeMap<String, TaskMeasure>) {
+    let mounts = skep_host::io::cgroup::mounts();
+    let tasks = pids.iter().filter_map(|(task, pid)| {
+        let measure = io::process(&mounts, *pid)?;
+        Some((task.clone(), measure))
+    });
+    (io::host(folders, address), tasks.collect())
+}
+
+async fn drops(context: &NodeContext) -> BTreeMap<String, u64> {
+    let Some(network) = context.network() else {
+        return BTreeMap::new();
+    };
+    match network.drops().await {
+        Ok(drops) => {
+            let named = drops.into_iter();
+            named
+                .map(|(reason, packets)| (format!("{reason:?}"), packets))
+                .collect()
+        }
+        Err(error) => {
+            tracing::debug!(error = %chain(&error), "the dropped packets were not counted");
+            BTreeMap::new()
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Pure functions that parse the kernel's statistics about the host and about control groups.
+
+use std::collections::BTreeMap;
+
+/// The number behind a word at the beginning of a line, as in `cpu.stat`.
+pub fn value(text: &str, name: &str) -> Option<u64> {
+    let lines = text.lines().filter_map(|line| line.split_once([' ', ':']));
+    let mut found = lines.filter(|(key, _)| *key == name);
+    found.next()?.1.split_ascii_whitespace().next()?.parse().ok()
+}
+
+/// Bytes read and written: sums of all devices in `io.stat` or in `blkio.throttle.io_service_bytes`.
+pub fn transferred(text: &str) -> (u64, u64) {
+    let mut sums = (0, 0);
+    for line in text.lines() {
+        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        for word in &words {
+            let number = |text: &str| text.parse::<u64>().unwrap_or(0);
+            match word.split_once('=') {
+                Some(("rbytes", bytes)) => sums.0 += number(bytes),
+                Some(("wbytes", bytes)) => sums.1 += number(bytes),
+                _ => {}
+            }
+        }
+        if let [_, kind, bytes] = words.as_slice() {
+            match *kind {
+                "Read" => sums.0 += bytes.parse::<u64>().unwrap_or(0),
+                "Write" => sums.1 += bytes.parse::<u64>().unwrap_or(0),
+                _ => {}
+            }
+        }
+    }
+    sums
+}
+
+/// What went through a network interface.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Passed {
+    pub received: u64,
+    pub received_packets: u64,
+    pub sent: u64,
+    pub sent_packets: u64,
+}
+
+/// By interface, from `/proc/PID/net/dev`.
+pub fn interfaces(text: &str) -> BTreeMap<String, Passed> {
+    let interfaces = text.lines().filter_map(|line| line.split_once(':'));
+    let read = interfaces.map(|(name, numbers)| {
+        let numbers: Vec<u64> = numbers.split_ascii_whitespace().flat_map(str::parse).collect();
+        let number = |at: usize| numbers.get(at).copied().unwrap_or(0);
+        let passed = Passed {
+            received: number(0),
+            received_packets: number(1),
+            sent: number(8),
+            sent_packets: number(9),
+        };
+        (name.trim().to_string(), passed)
+    });
+    read.collect()
+}
+
+/// What disks have done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Worked {
+    pub reads: u64,
+    pub read: u64,
+    pub writes: u64,
+    pub written: u64,
+}
+
+/// By device, with partitions, from `/proc/diskstats`.
+pub fn disks(text: &str) -> BTreeMap<String, Worked> {
+    /// Bytes, whatever the disk's own are (Documentation/admin-guide/iostats.rst).
+    const SECTOR: u64 = 512;
+    let read = text.lines().filter_map(|line| {
+        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        let number = |at: usize| {
+            words
+                .get(at)
+                .and_then(|word| word.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
+        let worked = Worked {
+            reads: number(3),
+            read: number(5) * SECTOR,
+            writes: number(7),
+            written: number(9) * SECTOR,
+        };
+        Some((words.get(2)?.to_string(), worked))
+    });
+    read.collect()
+}
+
+/// Processors, and the ticks of the clock (1/100 s) in which they were busy, from `/proc/stat`.
+pub fn busy(text: &str) -> (u32, u64) {
+    let cpus = text.lines().filter(|line| {
+        let number = line.strip_prefix("cpu").unwrap_or("");
+        number.starts_with(|c: char| c.is_ascii_digit())
+    });
+    let all = text.lines().find_map(|line| line.strip_prefix("cpu "));
+    // user nice system idle iowait irq softirq steal; guests' time is in the first two.
+    let ticks = all.unwrap_or("").split_ascii_whitespace().take(8).enumerate();
+    let busy = ticks.filter(|(at, _)| !matches!(at, 3 | 4 | 7));
+    let sum = busy.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum();
+    (u32::try_from(cpus.count()).unwrap_or(u32::MAX), sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_of_groups() {
+        assert_eq!(value("usage_usec 15\nuser_usec 3\n", "usage_usec"), Some(15));
+        assert_eq!(value("MemTotal:   2048 kB\n", "MemTotal"), Some(2048));
+        assert_eq!(
+            transferred("254:0 rbytes=5 wbytes=7 rios=1\n253:0 rbytes=1 wbytes=0\n"),
+            (6, 7)
+        );
+        assert_eq!(
+            transferred("254:0 Read 5\n254:0 Write 7\n254:0 Sync 9\nTotal 12\n"),
+            (5, 7)
+        );
+    }
+
+    #[test]
+    fn numbers_of_the_host() {
+        let stat = "cpu  10 1 5 900 30 2 3 4 0 0\ncpu0 5 1 2 450 15 1 1 2 0 0\ncpu1 5 0 3 450 15 1 2 2 0 0\nctxt 9\n";
+        assert_eq!(busy(stat), (2, 21));
+        let dev = " face |bytes\n    lo: 99 1 0 0 0 0 0 0 99 1 0 0 0 0 0 0\n  eth0: 5 1 0 0 0 0 0 0 7 2 0 0 0 0 0 0\n";
+        let passed = Passed {
+            received: 5,
+            received_packets: 1,
+            sent: 7,
+            sent_packets: 2,
+        };
+        assert_eq!(interfaces(dev).get("eth0"), Some(&passed));
+        let disk = " 254       0 vda 10 1 16 9 20 2 32 9 0 1 1\n 254       1 vda1 1 0 8 0 0 0 0 0 0 0 0\n";
+        let worked = Worked {
+            reads: 10,
+            read: 8192,
+            writes: 20,
+            written: 16384,
+        };
+        assert_eq!(disks(disk).get("vda"), Some(&worked));
+    }
+}

@@ -1,0 +1,114 @@
+//! Serves metrics for Prometheus after `skep metrics on`:
+//!
+//! | path | what |
+//! |---|---|
+//! | `/metrics` | this node, and the tasks on it by service: [`core::node`] |
+//! | `/metrics/swarm` | on managers: nodes, services, managers, certificates: [`core::swarm`] |
+//! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
+//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
+//!
+//! Nothing is counted while metrics are off. `swarm/src/core/metrics.rs` defines the setting. If the port is in use, this file decides
+//! when to try it again.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skep_host::core::address::listen_for;
+use skep_model::MetricsItem;
+use skep_model::desired::Desired;
+use skep_network::Driver;
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+
+pub mod core;
+mod facts;
+mod io;
+mod pages;
+mod server;
+#[cfg(test)]
+mod tests;
+
+use self::facts::{Counters, Source};
+use crate::context::{HostContext, NodeContext};
+
+const RETRY: Duration = Duration::from_secs(5);
+
+fn settings(desired: &Desired) -> Option<MetricsItem> {
+    desired.items.swarm.as_ref()?.metrics.clone()
+}
+
+/// Follows the swarm's setting until the future is dropped. Calls `set_error` with the reason why the listener is down, or with
+/// `None` once it is up or switched off.
+pub async fn run(
+    host_context: HostContext,
+    context: NodeContext,
+    driver: Driver,
+    set_error: impl Fn(Option<String>),
+) {
+    let mut desired = context.desired.clone();
+    let source = Arc::new(Source {
+        host_context,
+        context,
+        driver,
+        counters: Mutex::default(),
+    });
+    loop {
+        let wanted = settings(&desired.borrow_and_update());
+        tokio::select! {
+            Ok(_) = desired.wait_for(|desired| settings(desired) != wanted) => {}
+            never = serve(&source, wanted.clone(), &set_error) => match never {},
+        }
+    }
+}
+
+async fn serve(
+    source: &Arc<Source>,
+    wanted: Option<MetricsItem>,
+    set_error: impl Fn(Option<String>),
+) -> Infallible {
+    let Some(settings) = wanted else {
+        *source.counters.lock().await = Counters::default();
+        set_error(None);
+        return std::future::pending().await;
+    };
+    let listen = match (
+        settings.listen.parse(),
+        source
+            .context
+            .data_path_address
+            .parse()
+            .or(source.context.address.parse()),
+    ) {
+        (Ok(listen), Ok(own)) => listen_for(listen, own).to_string(),
+        _ => settings.listen.clone(),
+    };
+    loop {
+        match TcpListener::bind(&listen).await {
+            Ok(listener) => {
+                set_error(None);
+                server::serve(listener, source, &settings).await;
+            }
+            Err(error) => {
+                let text = format!("this node serves no metrics on {}: {error}", settings.listen);
+                set_error(Some(text));
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+/// What `skep metrics` shows.
+pub fn shown(context: &NodeContext, error: Option<String>) -> Value {
+    let desired = context.desired.borrow().clone();
+    let settings = settings(&desired);
+    let allowed = settings.iter().flat_map(|settings| &settings.allowed);
+    json!({
+        "listen": settings.as_ref().map(|settings| &settings.listen),
+        "allowed": allowed.map(|network| network.net().to_string()).collect::<Vec<_>>(),
+        "address": context.address,
+        "is_manager": context.manager().is_some(),
+        "error": error.unwrap_or_default(),
+    })
+}

@@ -1,0 +1,221 @@
+//! `/metrics/cadvisor`: exports one series per container, with cAdvisor's names and labels, so that existing dashboards and alerts
+//! work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `exporter.rs`.
+
+use std::collections::BTreeMap;
+
+use skep_host::core::prometheus::{Label, Text, seconds};
+use skep_model::{Service, TaskMeasure};
+use skep_orchestrator::overview::{self, Counted};
+use skep_orchestrator::state::ClusterState;
+
+use super::exporter::Host;
+use super::swarm::{STACK, mode};
+use crate::measure::io::MemoryUse;
+
+/// Labels with names that are made.
+type Named<'a> = Vec<(String, &'a str)>;
+
+/// The container of a task.
+#[derive(Clone, Debug, Default)]
+pub struct Container {
+    pub id: String,
+    pub name: String,
+    pub image: String,
+    pub labels: BTreeMap<String, String>,
+    /// Unix time.
+    pub started_at: i64,
+    pub measure: TaskMeasure,
+    pub memory: MemoryUse,
+}
+
+/// cAdvisor shows the host as the container `/`.
+pub fn containers(text: &mut Text, containers: &[Container], host: &Host) {
+    let (cards, disks) = (&host.cards, &host.disks);
+    let received = cards.values().map(|card| card.received).sum();
+    let sent = cards.values().map(|card| card.sent).sum();
+    let named: Vec<(Named<'_>, &Container)> = containers
+        .iter()
+        .map(|container| (labels(container), container))
+        .collect();
+    type Value = fn(&Container) -> u64;
+    let gauges: [(&str, &str, Value); 5] = [
+        ("container_memory_usage_bytes", "Memory with cached files.", |c| {
+            c.memory.all
+        }),
+        ("container_memory_rss", "Memory of the processes.", |c| {
+            c.memory.processes
+        }),
+        ("container_memory_cache", "Cached files.", |c| c.memory.files),
+        (
+            "container_memory_working_set_bytes",
+            "Memory without files that were not used lately.",
+            |c| c.measure.memory.unwrap_or(0),
+        ),
+        (
+            "container_spec_memory_limit_bytes",
+            "Limit of the memory; 0: there is none.",
+            |c| c.measure.memory_limit.unwrap_or(0),
+        ),
+    ];
+    for (name, help, value) in gauges {
+        let mut family = text.gauge(name, help);
+        for (labels, container) in &named {
+            family.add(&borrowed(labels), value(container));
+        }
+    }
+    let mut cpu = text.counter("container_cpu_usage_seconds_total", "Processor time.");
+    for (labels, container) in &named {
+        cpu.add(&borrowed(labels), seconds(container.measure.cpu.unwrap_or(0)));
+    }
+    let whole = [("id", "/")];
+    let counters: [(&str, &str, Value, Option<u64>); 4] = [
+        (
+            "container_network_receive_bytes_total",
+            "Bytes received.",
+            |c| c.measure.received.unwrap_or(0),
+            Some(received),
+        ),
+        (
+            "container_network_transmit_bytes_total",
+            "Bytes sent.",
+            |c| c.measure.sent.unwrap_or(0),
+            Some(sent),
+        ),
+        (
+            "container_fs_reads_bytes_total",
+            "Bytes read from disks.",
+            |c| c.measure.read.unwrap_or(0),
+            None,
+        ),
+        (
+            "container_fs_writes_bytes_total",
+            "Bytes written to disks.",
+            |c| c.measure.written.unwrap_or(0),
+            None,
+        ),
+    ];
+    for (name, help, value, of_host) in counters {
+        let mut family = text.counter(name, help);
+        for (labels, container) in &named {
+            family.add(&borrowed(labels), value(container));
+        }
+        if let Some(value) = of_host {
+            family.add(&whole, value);
+        }
+    }
+    text.counter("container_fs_reads_total", "Reads from disks.")
+        .add(&whole, disks.values().map(|disk| disk.reads).sum::<u64>());
+    text.counter("container_fs_writes_total", "Writes to disks.")
+        .add(&whole, disks.values().map(|disk| disk.writes).sum::<u64>());
+    let mut seen = text.gauge("container_last_seen", "Unix time of this answer.");
+    for (labels, _) in &named {
+        seen.add(&borrowed(labels), host.now);
+    }
+    let mut started = text.gauge("container_start_time_seconds", "When the container started.");
+    for (labels, container) in &named {
+        started.add(&borrowed(labels), container.started_at);
+    }
+    // Boards count these rows. cAdvisor itself says 0, unless it is told to count threads.
+    let mut states = text.gauge("container_tasks_state", "Not counted.");
+    for (labels, _) in &named {
+        let mut labels = borrowed(labels);
+        labels.push(("state", "running"));
+        states.add(&labels, 0);
+    }
+}
+
+fn borrowed<'a>(labels: &'a [(String, &str)]) -> Vec<Label<'a>> {
+    labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), *value))
+        .collect()
+}
+
+/// `id` is what it is on hosts without systemd: many boards look for `/docker/.*`.
+fn labels(container: &Container) -> Named<'_> {
+    let mut labels: BTreeMap<String, &str> = BTreeMap::new();
+    for (name, value) in &container.labels {
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        labels.insert(format!("container_label_{name}"), value);
+    }
+    labels.insert("id".to_string(), &container.id);
+    labels.insert("image".to_string(), &container.image);
+    labels.insert("name".to_string(), &container.name);
+    labels.into_iter().collect()
+}
+
+/// Boards join the others with it, by `instance` or by the label that containers have.
+pub fn node(text: &mut Text, id: &str, hostname: &str) {
+    let labels = [
+        ("node_id", id),
+        ("container_label_com_docker_swarm_node_id", id),
+        ("node_name", hostname),
+    ];
+    text.gauge("node_meta", "Names of the node.").add(&labels, 1);
+}
+
+/// From one manager only: these boards take sums.
+pub fn services(text: &mut Text, state: &ClusterState) {
+    let services = overview::services(state);
+    let mut wanted = text.gauge(
+        "swarm_service_desired_replicas",
+        "Tasks that the service shall have.",
+    );
+    for one in &services {
+        wanted.add(&of(one.service), one.status.desired_tasks);
+    }
+    let mut running = text.gauge("swarm_service_running_replicas", "Tasks of the service that run.");
+    for one in &services {
+        running.add(&of(one.service), one.status.running_tasks);
+    }
+    let mut tasks: BTreeMap<(&str, String), u64> = BTreeMap::new();
+    for task in state.tasks.values() {
+        let word = format!("{:?}", task.status.state()).to_lowercase();
+        *tasks.entry((&task.service_id, word)).or_default() += 1;
+    }
+    let mut states = text.gauge(
+        "swarm_task_replicas_state",
+        "Tasks of the service by their state.",
+    );
+    for ((service, word), count) in &tasks {
+        if let Some(service) = state.services.get(*service) {
+            let [stack, name, mode] = of(service);
+            states.add(&[stack, name, mode, ("state", word)], count);
+        }
+    }
+    updates(text, &services);
+}
+
+fn updates(text: &mut Text, services: &[Counted]) {
+    let updated = || {
+        let services = services.iter().map(|one| one.service);
+        services.filter_map(|service| Some((of(service), service.update_status.as_ref()?)))
+    };
+    let mut family = text.gauge("swarm_service_update_state_info", "The state of the last update.");
+    for ([stack, name, mode], update) in updated() {
+        family.add(&[stack, name, mode, ("state", &update.state)], 1);
+    }
+    let mut family = text.gauge("swarm_service_update_started_timestamp_seconds", "When it began.");
+    for (labels, update) in updated() {
+        if let Some(at) = update.started_at {
+            family.add(&labels, at / 1_000_000_000);
+        }
+    }
+    let mut family = text.gauge(
+        "swarm_service_update_completed_timestamp_seconds",
+        "When it ended.",
+    );
+    for (labels, update) in updated() {
+        if let Some(at) = update.completed_at {
+            family.add(&labels, at / 1_000_000_000);
+        }
+    }
+}
+
+fn of(service: &Service) -> [Label<'_>; 3] {
+    [
+        ("stack", service.spec.labels.get(STACK).map_or("", String::as_str)),
+        ("service", &service.spec.name),
+        ("service_mode", mode(service)),
+    ]
+}

@@ -1,0 +1,245 @@
+//! `/metrics`: the metrics of one node. After adding a metric, run `UPDATE_GOLDEN=1 cargo test` to update `metrics/golden/node.txt`.
+
+use skep_ebpf_loader::FlowUsage;
+use skep_host::core::prometheus::{Text, seconds};
+use skep_model::Measure;
+
+use super::usage::Usage;
+use crate::measure::core::Passed;
+
+/// The life of a certificate, in Unix seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Life {
+    pub begin: i64,
+    pub end: i64,
+}
+
+/// What the agent itself uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Process {
+    /// Seconds.
+    pub cpu: f64,
+    /// Bytes.
+    pub memory: u64,
+    pub open_files: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub measure: Measure,
+    pub flows: Option<FlowUsage>,
+    /// By what became of them.
+    pub dns_queries: Vec<(&'static str, u64)>,
+    /// Between the nodes: without and with encryption.
+    pub overlay: [Option<Passed>; 2],
+    /// Ingress addresses that this node holds, and since when (Unix time in ms).
+    pub held: Vec<(String, u64)>,
+    /// Of the node.
+    pub certificate: Option<Life>,
+    pub process: Process,
+}
+
+pub fn write(text: &mut Text, facts: &Facts, usage: &Usage) {
+    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    text.gauge("skep_build_info", "The version of Skep on this node.")
+        .add(&version, 1);
+    host(text, facts);
+    services(text, usage);
+    network(text, facts);
+    if let Some(life) = facts.certificate {
+        let help = "When the life of the node's certificate began.";
+        text.gauge("skep_node_certificate_start_timestamp_seconds", help)
+            .add(&[], life.begin);
+        let help =
+            "When the node's certificate ends. It is renewed when half to four fifths of its life are over.";
+        text.gauge("skep_node_certificate_expiry_timestamp_seconds", help)
+            .add(&[], life.end);
+    }
+    process(text, &facts.process);
+}
+
+fn host(text: &mut Text, facts: &Facts) {
+    let host = &facts.measure.host;
+    text.gauge("skep_node_cpus", "Processors of the host.")
+        .add(&[], host.cpus);
+    text.counter("skep_node_cpu_seconds_total", "Time that processors were busy.")
+        .add(&[], seconds(host.cpu));
+    text.gauge(
+        "skep_node_load1",
+        "Processes that run or want to, on average of a minute.",
+    )
+    .add(&[], host.load);
+    for (name, help, value) in [
+        ("skep_node_memory_bytes", "Memory of the host.", host.memory),
+        (
+            "skep_node_memory_available_bytes",
+            "Memory that new processes can get without swapping.",
+            host.memory_available,
+        ),
+        ("skep_node_swap_bytes", "Size of the swap space.", host.swap),
+        (
+            "skep_node_swap_free_bytes",
+            "Swap space that is free.",
+            host.swap_free,
+        ),
+    ] {
+        text.gauge(name, help).add(&[], value);
+    }
+    text.gauge("skep_node_boot_time_seconds", "When the host started.")
+        .add(&[], host.started_at / 1_000_000_000);
+    let help = "Size of the file system where the agent or Docker keeps its files.";
+    let mut sizes = text.gauge("skep_node_filesystem_size_bytes", help);
+    for (folder, disk) in &host.disks {
+        sizes.add(&[("folder", folder)], disk.size);
+    }
+    let help = "What is free where the agent or Docker keeps its files.";
+    let mut free = text.gauge("skep_node_filesystem_available_bytes", help);
+    for (folder, disk) in &host.disks {
+        free.add(&[("folder", folder)], disk.available);
+    }
+    text.counter("skep_node_disk_read_bytes_total", "Read from the host's disks.")
+        .add(&[], host.read);
+    text.counter(
+        "skep_node_disk_written_bytes_total",
+        "Written to the host's disks.",
+    )
+    .add(&[], host.written);
+    let help = "Received by the host's network cards.";
+    let mut received = text.counter("skep_node_network_receive_bytes_total", help);
+    for (card, passed) in &host.cards {
+        received.add(&[("device", card)], passed.received);
+    }
+    let help = "Sent by the host's network cards.";
+    let mut sent = text.counter("skep_node_network_transmit_bytes_total", help);
+    for (card, passed) in &host.cards {
+        sent.add(&[("device", card)], passed.sent);
+    }
+}
+
+/// The tasks on this node, by service: a label for each task would make new series with every update.
+fn services(text: &mut Text, usage: &Usage) {
+    let mut tasks = text.gauge(
+        "skep_service_node_tasks",
+        "Tasks of the service that run on this node.",
+    );
+    for (service, used) in &usage.services {
+        tasks.add(&[("service", service)], used.tasks);
+    }
+    let help = "Memory of the service's tasks on this node, without cached files.";
+    let mut memory = text.gauge("skep_service_memory_bytes", help);
+    for (service, used) in &usage.services {
+        memory.add(&[("service", service)], used.memory);
+    }
+    let help = "Processor time that the service's tasks used on this node.";
+    let mut cpu = text.counter("skep_service_cpu_seconds_total", help);
+    for (service, used) in &usage.services {
+        cpu.add(&[("service", service)], seconds(used.cpu));
+    }
+    type Value = fn(&super::usage::Used) -> u64;
+    let bytes: [(&str, &str, Value); 4] = [
+        (
+            "skep_service_network_receive_bytes_total",
+            "Received by the service's tasks on this node.",
+            |used| used.received,
+        ),
+        (
+            "skep_service_network_transmit_bytes_total",
+            "Sent by the service's tasks on this node.",
+            |used| used.sent,
+        ),
+        (
+            "skep_service_disk_read_bytes_total",
+            "Read from disks by the service's tasks on this node.",
+            |used| used.read,
+        ),
+        (
+            "skep_service_disk_written_bytes_total",
+            "Written to disks by the service's tasks on this node.",
+            |used| used.written,
+        ),
+    ];
+    for (name, help, value) in bytes {
+        let mut family = text.counter(name, help);
+        for (service, used) in &usage.services {
+            family.add(&[("service", service)], value(used));
+        }
+    }
+}
+
+fn network(text: &mut Text, facts: &Facts) {
+    type Value = fn(&Passed) -> u64;
+    let overlay: [(&str, &str, Value); 4] = [
+        (
+            "skep_overlay_receive_packets_total",
+            "Packets of containers and published ports that came from other nodes.",
+            |passed| passed.received_packets,
+        ),
+        (
+            "skep_overlay_receive_bytes_total",
+            "Size of the packets of containers and published ports that came from other nodes.",
+            |passed| passed.received,
+        ),
+        (
+            "skep_overlay_transmit_packets_total",
+            "Packets of containers and published ports that went to other nodes.",
+            |passed| passed.sent_packets,
+        ),
+        (
+            "skep_overlay_transmit_bytes_total",
+            "Size of the packets of containers and published ports that went to other nodes.",
+            |passed| passed.sent,
+        ),
+    ];
+    for (name, help, value) in overlay {
+        let mut family = text.counter(name, help);
+        for (is_encrypted, passed) in ["false", "true"].into_iter().zip(facts.overlay) {
+            if let Some(passed) = passed {
+                family.add(&[("encrypted", is_encrypted)], value(&passed));
+            }
+        }
+    }
+    let help = "Packets that the data plane dropped. 'skep net drops' says what each reason means.";
+    let mut drops = text.counter("skep_dropped_packets_total", help);
+    for (reason, packets) in &facts.measure.drops {
+        drops.add(&[("reason", reason)], packets);
+    }
+    let flows = facts.flows.iter();
+    let tables = flows.flat_map(|flows| [("established", flows.established), ("half_open", flows.half_open)]);
+    let tables: Vec<_> = tables.collect();
+    let mut used = text.gauge(
+        "skep_flows",
+        "Connections to published ports and virtual IPs that the node knows.",
+    );
+    for (table, usage) in &tables {
+        used.add(&[("table", table)], usage.used);
+    }
+    let mut limits = text.gauge("skep_flows_limit", "How many of them the node has room for.");
+    for (table, usage) in &tables {
+        limits.add(&[("table", table)], usage.limit);
+    }
+    let help = "Since when this node holds the ingress address.";
+    let mut held = text.gauge("skep_ingress_address_held_since_timestamp_seconds", help);
+    for (address, since_ms) in &facts.held {
+        held.add(&[("address", address)], *since_ms as f64 / 1e3);
+    }
+    let mut queries = text.counter(
+        "skep_dns_queries_total",
+        "DNS queries of containers, by what answered them.",
+    );
+    for (result, count) in &facts.dns_queries {
+        queries.add(&[("result", result)], count);
+    }
+}
+
+/// Names that client libraries of Prometheus use, too.
+fn process(text: &mut Text, process: &Process) {
+    text.counter("process_cpu_seconds_total", "Processor time of the agent.")
+        .add(&[], process.cpu);
+    text.gauge("process_resident_memory_bytes", "Memory of the agent.")
+        .add(&[], process.memory);
+    text.gauge(
+        "process_open_fds",
+        "Files and connections that the agent has open.",
+    )
+    .add(&[], process.open_files);
+}

@@ -1,0 +1,92 @@
+//! Decides who may read the metrics, and lists all nodes as Prometheus targets (`/targets`, for `http_sd_configs`).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use serde_json::{Value, json};
+use skep_model::{Items, MetricsItem};
+use skep_network::core::fixed::RESOLVER;
+use skep_network::core::paths;
+
+/// The swarm itself is always let in: its nodes, and containers on its networks, which come from an address of the network on their own
+/// node, and from their node's address on others.
+pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
+    let is_node = || {
+        let mut peers = items.peers.values();
+        peers.any(|peer| peer.underlay.parse() == Ok(client) || paths::address(items, peer) == Some(client))
+    };
+    let is_allowed = || {
+        settings
+            .allowed
+            .iter()
+            .any(|network| network.net().contains(&client))
+    };
+    client.is_loopback() || is_allowed() || is_node() || is_container(client, items)
+}
+
+/// Whether it is on one of the swarm's networks that this node hosts.
+fn is_container(client: IpAddr, items: &Items) -> bool {
+    let mut subnets = items.networks.values().flat_map(|network| &network.ipam);
+    subnets.any(|ipam| {
+        ipam.subnet
+            .parse::<IpNet>()
+            .is_ok_and(|subnet| subnet.contains(&client))
+    })
+}
+
+/// What somebody else is told.
+pub fn refusal(client: IpAddr) -> String {
+    format!(
+        "{client} may not read the metrics of this swarm. On a manager, 'skep metrics on --allow {client}' changes that. Name all networks \
+         that may read them, separated by commas.\n"
+    )
+}
+
+/// Each node's metrics, and those of the swarm, which every manager has. `path`: what a node serves. Containers reach their own node as
+/// they reach its DNS, whatever its firewall says.
+pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
+    let names = unique(
+        items
+            .peers
+            .values()
+            .map(|peer| (peer.node_id.as_str(), peer.hostname.as_str())),
+    );
+    let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    let managers: Vec<&str> = managers.map(|manager| manager.node_id.as_str()).collect();
+    let is_shown = |id: &str| !listen.ip().is_loopback() || id == own_id;
+    let mut found = Vec::new();
+    for peer in items.peers.values().filter(|peer| is_shown(&peer.node_id)) {
+        let port = listen.port();
+        let address = match peer.node_id == own_id {
+            true if listen.ip().is_loopback() => listen.to_string(),
+            true if is_container(client, items) => format!("{RESOLVER}:{port}"),
+            _ if peer.underlay.contains(':') => format!("[{}]:{port}", peer.underlay),
+            _ => format!("{}:{port}", peer.underlay),
+        };
+        let mut add = |path: &str, of: &str| {
+            let labels =
+                json!({"__metrics_path__": path, "instance": names[peer.node_id.as_str()], "of": of});
+            found.push(json!({"targets": [address], "labels": labels}));
+        };
+        add(path, "node");
+        if path == "/metrics" && managers.contains(&peer.node_id.as_str()) {
+            add("/metrics/swarm", "swarm");
+        }
+    }
+    Value::Array(found)
+}
+
+/// Names by id. Of nodes with the same name, each has the beginning of its id behind it.
+pub fn unique<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<&'a str, String> {
+    let nodes: Vec<(&str, &str)> = nodes.collect();
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, name) in &nodes {
+        *counts.entry(name).or_default() += 1;
+    }
+    let named = nodes.iter().map(|(id, name)| match counts[name] {
+        1 => (*id, name.to_string()),
+        _ => (*id, format!("{name}-{}", id.get(..8).unwrap_or(id))),
+    });
+    named.collect()
+}

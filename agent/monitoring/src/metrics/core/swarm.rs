@@ -1,0 +1,240 @@
+//! `/metrics/swarm`: a manager's metrics about nodes, services, managers and certificates. All managers report the same values, apart
+//! from `skep_raft_*`, so queries use `max by (...)`. A manager without a leader reports nothing about the swarm: its values may be
+//! out of date, and could hide those of the other managers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_host::core::prometheus::{Label, Text};
+use skep_manager::LogFigures;
+use skep_model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
+use skep_orchestrator::faults::{self, Fault};
+use skep_orchestrator::overview::{self, Counted, members, quorum};
+use skep_orchestrator::state::{ClusterState, is_job, node_name};
+
+use super::readers::unique;
+
+/// Label of a service that `docker stack deploy` made.
+pub const STACK: &str = "com.docker.stack.namespace";
+
+/// What a manager knows beside the swarm's state.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub known: faults::Facts,
+    pub faults: Vec<Fault>,
+    pub is_leader: bool,
+    /// It leads, or hears who does.
+    pub has_leader: bool,
+    /// It had a leader a moment ago: elections take a while.
+    pub is_current: bool,
+    pub log: LogFigures,
+}
+
+impl Facts {
+    /// Whether the rule `id` finds a fault in the object.
+    fn has(&self, id: &str, object: &str) -> bool {
+        self.faults.iter().any(|fault| fault.is(id, object))
+    }
+}
+
+/// Counts tasks that failed. The managers keep only the last tasks of each place, so it has to look now and then.
+#[derive(Debug, Default)]
+pub struct Failures {
+    seen: BTreeSet<String>,
+    /// By service id.
+    counts: BTreeMap<String, u64>,
+    has_begun: bool,
+}
+
+impl Failures {
+    pub fn take(&mut self, state: &ClusterState) {
+        let tasks = state.tasks.values();
+        let failed =
+            tasks.filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state()));
+        let mut seen = BTreeSet::new();
+        for task in failed {
+            // Earlier ones are not this moment's.
+            if self.has_begun && !self.seen.contains(&task.id) {
+                *self.counts.entry(task.service_id.clone()).or_default() += 1;
+            }
+            seen.insert(task.id.clone());
+        }
+        self.seen = seen;
+        self.counts
+            .retain(|service, _| state.services.contains_key(service));
+        self.has_begun = true;
+    }
+}
+
+pub fn write(text: &mut Text, state: &ClusterState, facts: &Facts, failures: &Failures) {
+    if facts.is_current {
+        let names = unique(members(state).map(|node| (node.id.as_str(), node_name(node))));
+        let counted = overview::services(state);
+        nodes(text, state, &names, facts);
+        services(text, &counted, failures);
+        changes(text, &counted, facts);
+        certificates(text, facts);
+        found(text, &facts.faults, &names);
+    }
+    managers(text, state, facts);
+}
+
+fn certificates(text: &mut Text, facts: &Facts) {
+    let help = "When the life of a certificate of the gateway began.";
+    let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
+    for (names, life) in &facts.known.certificates {
+        begins.add(&[("names", names)], life.begin);
+    }
+    let help = "When a certificate of the gateway ends. Those that Skep ordered are renewed before.";
+    let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
+    for (names, life) in &facts.known.certificates {
+        ends.add(&[("names", names)], life.end);
+    }
+}
+
+/// A series for each fault. The fault's text is no label, because each change of the text would start a new series.
+fn found(text: &mut Text, faults: &[Fault], nodes: &BTreeMap<&str, String>) {
+    let mut family = text.gauge(
+        "skep_fault",
+        "1: 'skep status' shows this fault, with its remedy.",
+    );
+    let series = faults.iter().map(|fault| {
+        let object = nodes.get(fault.object.as_str()).unwrap_or(&fault.object);
+        (&fault.finding.id, object, fault.finding.severity.word())
+    });
+    for (id, object, severity) in series.collect::<BTreeSet<_>>() {
+        family.add(&[("check", id), ("object", object), ("severity", severity)], 1);
+    }
+}
+
+fn nodes(text: &mut Text, state: &ClusterState, names: &BTreeMap<&str, String>, facts: &Facts) {
+    let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Node) -> bool| {
+        let mut family = text.gauge(name, help);
+        for node in members(state) {
+            let role = if node.raft_id == 0 { "worker" } else { "manager" };
+            let labels = [("node", names[node.id.as_str()].as_str()), ("role", role)];
+            family.add(&labels, u8::from(value(node)));
+        }
+    };
+    let help = "1: the node works. 0: it is down, or cannot run new tasks.";
+    gauge("skep_node_ready", help, &|node| node.state() == NodeState::Ready);
+    let help = "1: the node gets new tasks. 0: it is paused or drained.";
+    let is_active = |node: &Node| node.spec.availability() == Availability::Active;
+    gauge("skep_node_active", help, &is_active);
+    let help = "1: something does not work on the node, which is not down. 'skep status' says what.";
+    gauge("skep_node_troubled", help, &|node| facts.has("node", &node.id));
+}
+
+fn services(text: &mut Text, services: &[Counted], failures: &Failures) {
+    let help = "Tasks that the service shall have. Jobs and schedules (mode) end theirs.";
+    let mut wanted = text.gauge("skep_service_tasks_wanted", help);
+    for Counted { service, status, .. } in services {
+        wanted.add(&labels(service), status.desired_tasks);
+    }
+    let mut running = text.gauge("skep_service_tasks_running", "Tasks of the service that run.");
+    for Counted { service, status, .. } in services {
+        running.add(&labels(service), status.running_tasks);
+    }
+    let help = "Tasks of the service that failed, since somebody reads this.";
+    let mut failed = text.counter("skep_service_tasks_failed_total", help);
+    for Counted { service, .. } in services {
+        let count = failures.counts.get(&service.id).copied().unwrap_or(0);
+        failed.add(&labels(service), count);
+    }
+    let help = "1: the state of the service's last update, such as updating, paused or completed.";
+    let mut updates = text.gauge("skep_service_update_state", help);
+    for Counted { service, .. } in services {
+        if let Some(update) = &service.update_status {
+            let [service, stack, _] = labels(service);
+            updates.add(&[service, stack, ("state", &update.state)], 1);
+        }
+    }
+}
+
+/// How updates and schedules fare.
+fn changes(text: &mut Text, services: &[Counted], facts: &Facts) {
+    let help = "Tasks that the running update has replaced. Meanwhile the service may lack tasks.";
+    let mut replaced = text.gauge("skep_service_update_tasks_replaced", help);
+    for counted in services {
+        if let Some(count) = counted.replaced() {
+            replaced.add(&labels(counted.service)[..2], count);
+        }
+    }
+    let help = "1: the last update did not succeed. It is paused, or was rolled back by itself.";
+    let mut failed = text.gauge("skep_service_update_failed", help);
+    for Counted { service, .. } in services {
+        let is_failed = facts.has("update", &service.spec.name);
+        failed.add(&labels(service)[..2], u8::from(is_failed));
+    }
+    let help = "1: the last run of the service's schedule failed or was missed.";
+    let mut failed = text.gauge("skep_service_run_failed", help);
+    for Counted { service, .. } in services.iter().filter(|one| one.service.cron.is_some()) {
+        let is_failed = facts.has("cron", &service.spec.name);
+        failed.add(&labels(service)[..2], u8::from(is_failed));
+    }
+}
+
+fn labels(service: &Service) -> [Label<'_>; 3] {
+    let stack = service.spec.labels.get(STACK).map_or("", String::as_str);
+    [
+        ("service", &service.spec.name),
+        ("stack", stack),
+        ("mode", mode(service)),
+    ]
+}
+
+/// `replicated` and `global` shall run all the time.
+pub fn mode(service: &Service) -> &'static str {
+    match &service.spec.mode {
+        _ if service.cron.is_some() => "scheduled",
+        _ if is_job(&service.spec) => "job",
+        Some(ServiceMode::Global(_)) => "global",
+        _ => "replicated",
+    }
+}
+
+fn managers(text: &mut Text, state: &ClusterState, facts: &Facts) {
+    let (managers, needed) = quorum(state, &facts.known.answering);
+    let (all, answering) = (managers.all, managers.good);
+    text.gauge("skep_managers", "Managers of the swarm.")
+        .add(&[], all);
+    text.gauge("skep_managers_answering", "Managers that answer.")
+        .add(&[], answering);
+    let help = "How many more managers may fail before the swarm takes no changes.";
+    text.gauge("skep_managers_spare", help)
+        .add(&[], answering.saturating_sub(needed));
+    let log = facts.log;
+    for (name, help, value) in [
+        (
+            "skep_raft_is_leader",
+            "1: this manager leads the swarm.",
+            u64::from(facts.is_leader),
+        ),
+        (
+            "skep_raft_has_leader",
+            "1: this manager leads or hears the leader. 0: it cannot know how nodes and services are.",
+            u64::from(facts.has_leader),
+        ),
+        (
+            "skep_raft_term",
+            "Rises with each election. It should rarely do so.",
+            log.term,
+        ),
+        (
+            "skep_raft_last_index",
+            "The newest change that this manager has.",
+            log.last,
+        ),
+        (
+            "skep_raft_applied_index",
+            "The newest change that this manager works by.",
+            log.applied,
+        ),
+        (
+            "skep_raft_snapshot_index",
+            "The newest change in this manager's last snapshot.",
+            log.snapshot,
+        ),
+    ] {
+        text.gauge(name, help).add(&[], value);
+    }
+}

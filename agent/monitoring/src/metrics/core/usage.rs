@@ -1,0 +1,63 @@
+//! Sums the resource usage of each service's tasks on this node. The sums only grow, even when tasks end. Usage from before the agent
+//! began to count is left out, because Prometheus would show it as a sudden spike.
+
+use std::collections::BTreeMap;
+
+use skep_model::TaskMeasure;
+
+/// What all tasks of one service use. Times are in nanoseconds, the others in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Used {
+    pub tasks: u64,
+    pub memory: u64,
+    pub cpu: u64,
+    pub received: u64,
+    pub sent: u64,
+    pub read: u64,
+    pub written: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// By task id.
+    last: BTreeMap<String, TaskMeasure>,
+    /// By the service's name: those with a task here.
+    pub services: BTreeMap<String, Used>,
+    has_begun: bool,
+}
+
+impl Usage {
+    /// `service_of`: the name of a task's service.
+    pub fn take<'a>(
+        &mut self,
+        tasks: &BTreeMap<String, TaskMeasure>,
+        service_of: impl Fn(&str) -> Option<&'a str>,
+    ) {
+        for used in self.services.values_mut() {
+            (used.tasks, used.memory) = (0, 0);
+        }
+        for (task, now) in tasks {
+            let Some(service) = service_of(task) else { continue };
+            let used = self.services.entry(service.to_string()).or_default();
+            used.tasks += 1;
+            used.memory += now.memory.unwrap_or(0);
+            let before = match self.last.get(task) {
+                Some(before) => *before,
+                None if self.has_begun => TaskMeasure::default(),
+                None => *now,
+            };
+            let grown = |value: fn(&TaskMeasure) -> Option<u64>| {
+                let now = value(now).unwrap_or(0);
+                now.saturating_sub(value(&before).unwrap_or(0))
+            };
+            used.cpu += grown(|task| task.cpu);
+            used.received += grown(|task| task.received);
+            used.sent += grown(|task| task.sent);
+            used.read += grown(|task| task.read);
+            used.written += grown(|task| task.written);
+        }
+        self.services.retain(|_, used| used.tasks > 0);
+        self.last.clone_from(tasks);
+        self.has_begun = true;
+    }
+}

@@ -1,0 +1,86 @@
+//! Builds the pages that Prometheus scrapes. `metrics.rs` lists these pages.
+
+use std::net::{IpAddr, SocketAddr};
+
+use skep_host::core::prometheus::{CONTENT_TYPE, Text};
+use skep_model::MetricsItem;
+
+use super::core::readers::targets;
+use super::core::{self, cadvisor};
+use super::facts::{self, Source};
+
+/// An answer: its type and its text.
+type Page = (&'static str, String);
+
+impl Source {
+    /// `Err`: why there is no such page.
+    pub async fn page(&self, path: &str, client: IpAddr, settings: &MetricsItem) -> Result<Page, String> {
+        let page =
+            match path.trim_end_matches('/') {
+                "/metrics" => self.node().await,
+                "/metrics/swarm" => self.swarm().await?,
+                "/metrics/cadvisor" => self.cadvisor().await,
+                "/targets" => return self.targets(settings, client, "/metrics"),
+                "/targets/cadvisor" => return self.targets(settings, client, "/metrics/cadvisor"),
+                _ => return Err(
+                    "there are /metrics, /metrics/swarm, /metrics/cadvisor, /targets and /targets/cadvisor\n"
+                        .into(),
+                ),
+            };
+        Ok((CONTENT_TYPE, page.finish()))
+    }
+
+    fn targets(&self, settings: &MetricsItem, client: IpAddr, path: &str) -> Result<Page, String> {
+        let items = self.context.desired.borrow().items.clone();
+        let listen = settings.listen.parse::<SocketAddr>();
+        let listen =
+            listen.map_err(|error| format!("cannot list targets for '{}': {error}\n", settings.listen))?;
+        let client = self.driver.resolve_alias(client);
+        let found = targets(&items, &self.context.node_id, listen, client, path);
+        Ok(("application/json", found.to_string()))
+    }
+
+    async fn node(&self) -> Text {
+        let facts = facts::node(self).await;
+        let items = self.context.desired.borrow().items.clone();
+        let mut text = Text::default();
+        let usage = &mut self.counters.lock().await.usage;
+        usage.take(&facts.measure.tasks, |id| {
+            items.tasks.get(id).map(|task| task.service.name.as_str())
+        });
+        core::node::write(&mut text, &facts, usage);
+        if let Some(network) = &*self.context.network.borrow() {
+            network.requests().borrow().write(&mut text);
+        }
+        text
+    }
+
+    async fn swarm(&self) -> Result<Text, String> {
+        let manager = self.context.manager();
+        let manager = manager.ok_or("this node is not a manager: ask one for the metrics of the swarm\n")?;
+        let state = manager.state().borrow().clone();
+        let counters = &mut *self.counters.lock().await;
+        let facts = facts::swarm(self, &manager, &state, counters);
+        let mut text = Text::default();
+        counters.failures.take(&state);
+        core::swarm::write(&mut text, &state, &facts, &counters.failures);
+        Ok(text)
+    }
+
+    async fn cadvisor(&self) -> Text {
+        let mut text = Text::default();
+        let (containers, host) = facts::containers(self).await;
+        cadvisor::containers(&mut text, &containers, &host);
+        let desired = self.context.desired.borrow().clone();
+        let own = desired.items.peers.get(&self.context.node_id);
+        let hostname = own.map_or("", |own| own.hostname.as_str());
+        cadvisor::node(&mut text, &self.context.node_id, hostname);
+        core::exporter::write(&mut text, &host);
+        if let Some(manager) = self.context.manager()
+            && facts::leads(self, &manager)
+        {
+            cadvisor::services(&mut text, &manager.state().borrow().clone());
+        }
+        text
+    }
+}

@@ -1,0 +1,356 @@
+//! Compares all metrics of a small swarm with the golden files, which list their names, labels and help texts. `tests/queries.rs`
+//! checks that the dashboards and alert rules in `packaging/` use only these metrics.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_dns::Outcome;
+use skep_ebpf_loader::{FlowUsage, TableUsage};
+use skep_gateway::feed::{Counted, Counts};
+use skep_host::core::prometheus::Text;
+use skep_manager::LogFigures;
+use skep_model::*;
+use skep_network::gateway::core::tally::Tally;
+use skep_orchestrator::faults;
+use skep_orchestrator::state::ClusterState;
+
+use super::core::cadvisor::{self, Container};
+use super::core::exporter::{self, Host};
+use super::core::node::{self, Life, Process};
+use super::core::readers::{may_read, targets};
+use super::core::swarm::{self, Failures};
+use super::core::usage::Usage;
+use crate::measure::core::{Passed, Worked};
+use crate::measure::io::MemoryUse;
+
+mod queries;
+
+fn folder() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/metrics/golden")
+}
+
+fn check(name: &str, text: Text) {
+    let text = text.finish().replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    let path = folder().join(name);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(&path, &text).unwrap();
+    }
+    let golden = std::fs::read_to_string(&path).unwrap();
+    assert!(
+        text == golden,
+        "{name} is not what the metrics are now; UPDATE_GOLDEN=1 writes it:\n{text}"
+    );
+}
+
+fn task(cpu: u64) -> TaskMeasure {
+    TaskMeasure {
+        cpu: Some(cpu * 1_000_000_000),
+        memory: Some(1 << 20),
+        memory_limit: Some(1 << 30),
+        received: Some(cpu * 100),
+        sent: Some(cpu * 200),
+        read: Some(cpu * 300),
+        written: Some(cpu * 400),
+    }
+}
+
+fn measure() -> Measure {
+    let card = CardMeasure {
+        received: 11,
+        sent: 12,
+    };
+    let disk = DiskMeasure {
+        size: 100,
+        available: 40,
+    };
+    Measure {
+        at: 0,
+        host: HostMeasure {
+            started_at: 1_700_000_000_000_000_000,
+            cpus: 2,
+            cpu: 1_500_000_000,
+            load: 0.25,
+            memory: 4096,
+            memory_available: 1024,
+            cards: BTreeMap::from([("eth0".to_string(), card)]),
+            disks: BTreeMap::from([("/var/lib/docker".to_string(), disk)]),
+            ..HostMeasure::default()
+        },
+        tasks: BTreeMap::from([("a".to_string(), task(5)), ("b".to_string(), task(7))]),
+        drops: BTreeMap::from([("NoRoute".to_string(), 3)]),
+    }
+}
+
+#[test]
+fn a_node_says_this() {
+    let mut usage = Usage::default();
+    let service = |_: &str| Some("web");
+    // What was used before is left out, and a task that is new counts from its beginning.
+    usage.take(&BTreeMap::from([("a".to_string(), task(4))]), service);
+    usage.take(&measure().tasks, service);
+    let table = TableUsage {
+        used: 5,
+        limit: 65536,
+        bytes: 0,
+    };
+    let passed = Passed {
+        received: 1000,
+        received_packets: 10,
+        sent: 2000,
+        sent_packets: 20,
+    };
+    let facts = node::Facts {
+        measure: measure(),
+        flows: Some(FlowUsage {
+            established: table,
+            half_open: table,
+        }),
+        dns_queries: Outcome::ALL.map(|outcome| (outcome.name(), 1)).to_vec(),
+        overlay: [Some(passed), None],
+        held: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],
+        certificate: Some(Life {
+            begin: 1_790_000_000,
+            end: 1_800_000_000,
+        }),
+        process: Process {
+            cpu: 1.25,
+            memory: 30 << 20,
+            open_files: 40,
+        },
+    };
+    let mut text = Text::default();
+    node::write(&mut text, &facts, &usage);
+    let mut tally = Tally::default();
+    let counted = Counted {
+        router: "shop".to_string(),
+        service: "web".to_string(),
+        counts: Counts::default(),
+    };
+    tally.add(std::time::Duration::ZERO, vec![counted]);
+    tally.write(&mut text);
+    check("node.txt", text);
+}
+
+fn state() -> ClusterState {
+    let node = |number: u64, hostname: &str| Node {
+        id: format!("node{number}aaaaaaaa"),
+        raft_id: number,
+        manager_address: "192.0.2.1:2377".to_string(),
+        state: NodeState::Ready as i32,
+        description: Some(NodeDescription {
+            hostname: hostname.to_string(),
+            ..NodeDescription::default()
+        }),
+        ..Node::default()
+    };
+    let mut service = Service {
+        id: "s".to_string(),
+        update_status: Some(UpdateStatus {
+            state: "paused".to_string(),
+            started_at: Some(1_700_000_000_000_000_000),
+            completed_at: Some(1_700_000_001_000_000_000),
+            ..UpdateStatus::default()
+        }),
+        ..Service::default()
+    };
+    service.spec.name = "shop_web".to_string();
+    service.spec.mode = Some(ServiceMode::Replicated(ReplicatedMode { replicas: Some(3) }));
+    let labels = &mut service.spec.labels;
+    labels.insert("com.docker.stack.namespace".to_string(), "shop".to_string());
+    let nodes = [node(1, "one"), node(2, "two"), node(3, "two")];
+    ClusterState {
+        nodes: nodes
+            .map(|node| (node.id.clone(), Arc::new(node)))
+            .into_iter()
+            .collect(),
+        services: [("s".to_string(), Arc::new(service))].into_iter().collect(),
+        ..ClusterState::default()
+    }
+}
+
+fn with_task(state: &mut ClusterState, id: &str, is: TaskState) {
+    let task = Task {
+        id: id.to_string(),
+        service_id: "s".to_string(),
+        status: TaskStatus {
+            state: is as i32,
+            ..TaskStatus::default()
+        },
+        ..Task::default()
+    };
+    state.tasks.insert(id.to_string(), Arc::new(task));
+}
+
+#[test]
+fn a_manager_says_this_of_the_swarm() {
+    let mut state = state();
+    let mut backup = Service {
+        id: "b".to_string(),
+        cron: Some(CronStatus::default()),
+        update_status: Some(UpdateStatus {
+            state: "updating".to_string(),
+            ..UpdateStatus::default()
+        }),
+        ..Service::default()
+    };
+    backup.spec.name = "backup".to_string();
+    backup.spec.mode = Some(ServiceMode::ReplicatedJob(ReplicatedJob {
+        max_concurrent: 1,
+        total_completions: 1,
+    }));
+    let schedule = ("skep.cron.schedule".to_string(), "@daily".to_string());
+    backup.spec.labels.extend([schedule]);
+    state.services.insert("b".to_string(), Arc::new(backup));
+    let mut failures = Failures::default();
+    with_task(&mut state, "old", TaskState::Failed);
+    failures.take(&state);
+    with_task(&mut state, "new", TaskState::Failed);
+    failures.take(&state);
+    failures.take(&state);
+    let certificate = faults::Certificate {
+        begin: 1_790_000_000,
+        end: 1_800_000_000,
+        ..faults::Certificate::default()
+    };
+    let known = faults::Facts {
+        answering: [1, 2].into(),
+        certificates: [("shop.example.com".to_string(), certificate)].into(),
+        ..faults::Facts::default()
+    };
+    let facts = swarm::Facts {
+        faults: faults::find(&state, &known),
+        known,
+        is_leader: true,
+        has_leader: true,
+        is_current: true,
+        log: LogFigures {
+            term: 4,
+            last: 120,
+            applied: 119,
+            snapshot: 100,
+        },
+    };
+    let mut text = Text::default();
+    swarm::write(&mut text, &state, &facts, &failures);
+    check("swarm.txt", text);
+    let mut text = Text::default();
+    let stale = swarm::Facts {
+        is_current: false,
+        ..facts
+    };
+    swarm::write(&mut text, &state, &stale, &failures);
+    let text = text.finish();
+    assert!(
+        text.contains("skep_managers 3") && !text.contains("skep_node_ready"),
+        "{text}"
+    );
+}
+
+#[test]
+fn boards_for_cadvisor_get_this() {
+    let labels = [
+        ("com.docker.swarm.service.name", "web"),
+        ("com.docker.swarm.node.id", "n1"),
+    ];
+    let container = Container {
+        id: "/docker/0123".to_string(),
+        name: "web.1.abc".to_string(),
+        image: "nginx:1".to_string(),
+        labels: labels
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .into(),
+        started_at: 1_700_000_000,
+        measure: task(5),
+        memory: MemoryUse {
+            all: 3 << 20,
+            processes: 1 << 20,
+            files: 2 << 20,
+        },
+    };
+    let worked = Worked {
+        reads: 1,
+        read: 512,
+        writes: 2,
+        written: 1024,
+    };
+    let host = Host {
+        stat: "cpu  1 2 3 4 5 6 7 8 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\nbtime 1700000000\n".to_string(),
+        memory: "MemTotal: 4 kB\nActive(anon): 1 kB\nHugePages_Total: 0\n".to_string(),
+        load: "0.10 0.20 0.30 1/200 4242\n".to_string(),
+        disks: BTreeMap::from([("vda".to_string(), worked)]),
+        cards: measure().host.cards,
+        root: Some((100, 40)),
+        now: 1_700_000_100,
+    };
+    let mut text = Text::default();
+    cadvisor::containers(&mut text, &[container], &host);
+    cadvisor::node(&mut text, "n1", "one");
+    exporter::write(&mut text, &host);
+    let mut state = state();
+    with_task(&mut state, "t", TaskState::Running);
+    cadvisor::services(&mut text, &state);
+    check("cadvisor.txt", text);
+}
+
+#[test]
+fn the_swarm_may_read_and_strangers_may_not() {
+    let peer = |id: &str, underlay: &str| PeerItem {
+        node_id: id.to_string(),
+        hostname: id.to_string(),
+        underlay: underlay.to_string(),
+        ..PeerItem::default()
+    };
+    let subnet = IpamConfig {
+        subnet: "203.0.113.0/24".to_string(),
+        ..IpamConfig::default()
+    };
+    let network = NetworkItem {
+        ipam: vec![subnet],
+        ..NetworkItem::default()
+    };
+    let managers = SwarmItem {
+        manager_ids: vec![ManagerId {
+            node_id: "n1".to_string(),
+            raft_id: 1,
+        }],
+        ..SwarmItem::default()
+    };
+    let mut items = Items::from_iter([
+        Items::of(peer("n1", "198.51.100.1")),
+        Items::of(peer("n2", "198.51.100.2")),
+    ]);
+    items.put(network);
+    items.put(managers);
+    let settings = MetricsItem {
+        listen: "0.0.0.0:7946".to_string(),
+        allowed: vec!["10.0.0.0/8".parse().unwrap()],
+    };
+    let reads = |client: &str| may_read(client.parse().unwrap(), &settings, &items);
+    assert!(
+        ["127.0.0.1", "198.51.100.2", "203.0.113.9", "10.1.2.3"]
+            .into_iter()
+            .all(reads)
+    );
+    assert!(
+        !["198.51.100.3", "192.168.1.1", "2001:db8::1"]
+            .into_iter()
+            .any(reads)
+    );
+    let found = |client: &str| {
+        let listen = settings.listen.parse().unwrap();
+        targets(&items, "n1", listen, client.parse().unwrap(), "/metrics").to_string()
+    };
+    let outside = found("10.1.2.3");
+    assert_eq!(
+        outside.matches("198.51.100.1:7946").count(),
+        2,
+        "a manager: {outside}"
+    );
+    assert_eq!(
+        outside.matches("198.51.100.2:7946").count(),
+        1,
+        "a worker: {outside}"
+    );
+    assert_eq!(found("203.0.113.9").matches("169.254.1.53:7946").count(), 2);
+}

@@ -1,0 +1,172 @@
+//! Tests that the dashboards and alert rules in `packaging/` query only metrics and labels from the golden files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use serde_json::Value;
+use skep_orchestrator::faults::{CERTIFICATE_PART, CERTIFICATE_S, DISK_BYTES, DISK_PART};
+
+/// Prometheus adds them to everything it reads; `of` comes from `/targets`.
+const TARGET: [&str; 3] = ["instance", "job", "of"];
+const GROUPS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
+
+/// Labels by metric.
+type Known = BTreeMap<String, BTreeSet<String>>;
+
+fn known() -> Known {
+    let mut known = Known::new();
+    for name in ["node.txt", "swarm.txt"] {
+        let text = std::fs::read_to_string(super::folder().join(name)).unwrap();
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let (name, labels) = selector(line);
+            known.entry(name.to_string()).or_default().extend(labels);
+        }
+    }
+    known
+}
+
+/// The name at the beginning, and the labels in braces behind it.
+fn selector(text: &str) -> (&str, Vec<String>) {
+    let end = text
+        .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .unwrap_or(text.len());
+    let (name, rest) = text.split_at(end);
+    let Some(inside) = rest.strip_prefix('{') else {
+        return (name, Vec::new());
+    };
+    let mut labels = Vec::new();
+    // Every other piece is a value, or what is behind the last.
+    for piece in inside.split('"').step_by(2) {
+        let piece = piece.trim_start_matches([',', ' ']);
+        if piece.starts_with('}') {
+            break;
+        }
+        let label = piece.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        labels.push(label.to_string());
+    }
+    (name, labels)
+}
+
+/// Leaves the quotes of texts, and nothing between them.
+fn without_texts(query: &str) -> String {
+    let pieces = query.split('"').enumerate();
+    let kept = pieces.map(|(number, piece)| if number % 2 == 0 { piece } else { "" });
+    kept.collect::<Vec<_>>().join("\"")
+}
+
+/// What is wrong with a query; `shown`: labels in its texts.
+fn wrong(known: &Known, query: &str, shown: &[&str]) -> Vec<String> {
+    let query = without_texts(query);
+    let mut wrong = Vec::new();
+    let mut labels: BTreeSet<&str> = TARGET.into();
+    let mut asked: Vec<String> = shown.iter().map(ToString::to_string).collect();
+    let words = query.match_indices(|c: char| c.is_ascii_alphabetic());
+    let begins =
+        words.filter(|(at, _)| !query[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_'));
+    for (at, _) in begins {
+        let (name, own) = selector(&query[at..]);
+        if name.starts_with("skep_") || name.starts_with("process_") {
+            match known.get(name) {
+                Some(has) => {
+                    let strange = own
+                        .iter()
+                        .filter(|label| !has.contains(*label) && !TARGET.contains(&label.as_str()));
+                    wrong.extend(strange.map(|label| format!("{name} has no label {label}")));
+                    labels.extend(has.iter().map(String::as_str));
+                }
+                None => wrong.push(format!("there is no {name}")),
+            }
+        } else if GROUPS.contains(&name) {
+            let rest = query[at + name.len()..].trim_start();
+            let inside = rest.strip_prefix('(').and_then(|rest| rest.split(')').next());
+            asked.extend(
+                inside
+                    .unwrap_or("")
+                    .split(',')
+                    .map(|label| label.trim().to_string()),
+            );
+        }
+    }
+    let strange = asked.iter().filter(|label| !labels.contains(label.as_str()));
+    wrong.extend(strange.map(|label| format!("none of its metrics has a label {label}")));
+    wrong
+}
+
+/// Labels between `begin` and ` }}` or `}}`.
+fn shown<'a>(text: &'a str, begin: &str) -> Vec<&'a str> {
+    let parts = text.split(begin).skip(1);
+    let words = parts.filter_map(|part| {
+        part.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .next()
+    });
+    words.collect()
+}
+
+fn packaging(path: &str) -> String {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../packaging");
+    std::fs::read_to_string(root.join(path)).unwrap()
+}
+
+#[test]
+fn a_wrong_query_is_found() {
+    let known = Known::from([("skep_a".to_string(), BTreeSet::from(["x".to_string()]))]);
+    let none: [String; 0] = [];
+    assert_eq!(
+        wrong(&known, "sum by (x, instance) (skep_a{x=~\"a|skep_b\"})", &["x"]),
+        none
+    );
+    assert_eq!(wrong(&known, "rate(skep_b[5m])", &[]), ["there is no skep_b"]);
+    assert_eq!(wrong(&known, "skep_a{y=\"1\"}", &[]), ["skep_a has no label y"]);
+    assert_eq!(wrong(&known, "max by (y) (skep_a)", &[]).len(), 1);
+}
+
+#[test]
+fn boards_ask_for_what_there_is() {
+    let known = known();
+    for board in ["grafana/skep-services.json", "grafana/skep-nodes.json"] {
+        let board: Value = serde_json::from_str(&packaging(board)).unwrap();
+        let panels = board["panels"].as_array().unwrap();
+        assert!(panels.len() > 10);
+        for target in panels
+            .iter()
+            .flat_map(|panel| panel["targets"].as_array().unwrap())
+        {
+            let query = target["expr"].as_str().unwrap();
+            let legend = target["legendFormat"].as_str().unwrap();
+            let wrong = wrong(&known, query, &shown(legend, "{{"));
+            assert!(wrong.is_empty(), "{query}: {wrong:?}");
+        }
+    }
+}
+
+#[test]
+fn alerts_ask_for_what_there_is() {
+    let known = known();
+    let rules = packaging("prometheus/skep.rules.yml");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(alerts.len() > 10);
+    for alert in alerts {
+        let query = alert.split_once("expr: ").unwrap().1;
+        let end = ["        for: ", "        labels: "]
+            .iter()
+            .filter_map(|next| query.find(next))
+            .min();
+        let wrong = wrong(&known, &query[..end.unwrap()], &shown(alert, "$labels."));
+        assert!(wrong.is_empty(), "{alert}: {wrong:?}");
+    }
+}
+
+/// These two alerts compute their condition in Prometheus, because their text shows the value.
+#[test]
+fn alerts_have_the_thresholds_of_the_rules() {
+    let rules = packaging("prometheus/skep.rules.yml");
+    for threshold in [
+        format!("_size_bytes / {DISK_PART}, {} * 1024 ^ 3)", DISK_BYTES >> 30),
+        format!(
+            "_seconds) / {CERTIFICATE_PART}, {} * 86400)",
+            CERTIFICATE_S / 86400
+        ),
+    ] {
+        assert!(rules.contains(&threshold), "no alert has {threshold}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Asks the Engine which of the host's bridges are Docker's, whenever a bridge appears or disappears. `core/bridges.rs` uses the result.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_docker::engine::Engine;
+use skep_host::causes::chain;
+use skep_model::GWBRIDGE;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::core::records::Bridges;
+use crate::{Driver, NetworkError};
+
+/// Docker creates a bridge before it lists the network. Without this delay, a new bridge would look foreign.
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
+/// Docker can adopt a foreign bridge without any change to the interfaces.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// `interfaces` has the names of all bridges of the host.
+pub async fn run(engine: Engine, driver: Driver, mut interfaces: watch::Receiver<BTreeSet<String>>) {
+    loop {
+        let names = interfaces.borrow_and_update().clone();
+        sleep(SETTLE_DELAY).await;
+        if let Err(error) = classify(&engine, &driver, names).await {
+            tracing::debug!(error = %chain(&error), "cannot classify the host's bridges yet");
+            continue;
+        }
+        let changed = if driver.bridges().await.foreign.is_empty() {
+            interfaces.changed().await
+        } else {
+            timeout(RECHECK_INTERVAL, interfaces.changed())
+                .await
+                .unwrap_or(Ok(()))
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+async fn classify(
+    engine: &Engine,
+    driver: &Driver,
+    mut foreign: BTreeSet<String>,
+) -> Result<(), NetworkError> {
+    // The first network update has not listed the interfaces yet, or the host has no bridge.
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    let networks = engine.bridge_networks().await?;
+    let snapshot = driver.links().snapshot().await?;
+    // A bridge that Docker removed during the delay is not foreign. It may come back under the same name.
+    foreign.retain(|name| !networks.contains_key(name) && snapshot.bridges.contains(name));
+    let gwbridge = networks
+        .into_iter()
+        .find_map(|(interface, name)| (name == GWBRIDGE).then_some(interface));
+    Ok(driver.set_bridges(Bridges { gwbridge, foreign }).await?)
+}

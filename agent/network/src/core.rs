@@ -1,0 +1,65 @@
+//! The rules of the node's network. The files in `network/core/` decide which tasks get connections (`tables.rs`), and define the
+//! firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`) and the WireGuard keys (`tunnel.rs`).
+//!
+//! All functions are pure: they use no clock, socket or file.
+//!
+//! In reading order:
+//! - [`wire`]: the requests and answers between Docker and a network driver.
+//! - [`records`]: the driver's saved state, and the checks of Docker's requests.
+//! - [`ports`]: the published ports of the swarm.
+//! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
+//! - [`host_ports`]: the ports that single containers publish.
+//! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
+//! - [`probe_keys`]: the keys that sign probes.
+//! - [`fixed`]: addresses and numbers that are equal on all nodes.
+//! - [`links`]: describes the node's interfaces, and computes the MTU.
+//! - [`uplinks`]: finds the interfaces and addresses that serve clients.
+//! - [`paths`]: chooses between the public and the local address of a node behind NAT.
+//! - [`problems`]: faults of the node's network, and their remedies.
+//! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
+//! - [`source_ports`]: keeps outgoing connections away from published ports.
+//! - [`crowding`]: decides when the flow table is nearly full.
+//! - [`tunnel`]: the peers and keys of encrypted networks, and the replacement of keys.
+//! - [`reach`]: finds broken paths to other nodes.
+//! - [`routers`]: the containers that route for other networks.
+//! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
+//! - [`talk`]: adds names to the connections that `skep flows` shows.
+//! - [`firewall`]: the text of the node's nftables table.
+//! - [`passing`]: the rules that pass published ports on to other hosts during a move from Docker Swarm.
+//! - [`losses`]: detects that another program removed the node's table, or rules that let Skep's packets pass.
+//! - [`sandbox`]: the nftables rules in a container's own namespace.
+//! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
+//! - [`refusal`]: shortens the errors of `nft` and `iptables` to one line.
+
+pub mod bridges;
+pub mod clients;
+pub mod crowding;
+pub mod dns_records;
+pub mod dns_zones;
+pub mod firewall;
+pub mod fixed;
+pub mod floating_ips;
+pub mod forwarding;
+pub mod host_ports;
+pub mod ingress_ipv6;
+pub mod limits;
+pub mod links;
+pub mod losses;
+pub mod paths;
+pub mod ports;
+pub mod probe_keys;
+pub mod problems;
+pub mod proc_net_tcp;
+pub mod questions;
+pub mod reach;
+pub mod records;
+pub mod refusal;
+pub mod resolv_conf;
+pub mod routers;
+pub mod samples;
+pub mod sandbox;
+pub mod source_ports;
+pub mod tables;
+pub mod talk;
+pub mod tunnel;
+pub mod uplinks;

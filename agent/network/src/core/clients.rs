@@ -1,0 +1,191 @@
+//! A set of client addresses, IPv4 and IPv6, with the set operations that firewall rules need.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use skep_orchestrator::network::allow::ALL;
+
+/// The value of `skep.ingress.allow` that admits no client. The swarm's own hosts and containers are always allowed.
+pub const NOBODY: &str = "127.0.0.1";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Clients {
+    v4: Ranges,
+    v6: Ranges,
+}
+
+/// First and last addresses. The ranges are sorted, and neither overlap nor touch.
+type Ranges = Vec<(u128, u128)>;
+
+impl Clients {
+    pub fn all_v4() -> Clients {
+        Clients::range(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::BROADCAST.into())
+    }
+
+    pub fn all_v6() -> Clients {
+        Clients::range(Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::from(u128::MAX).into())
+    }
+
+    pub fn all() -> Clients {
+        Clients::all_v4().or(&Clients::all_v6())
+    }
+
+    /// The addresses from `first` to `last`. The set is empty if the two differ in family, or `last` is the lower one.
+    pub fn range(first: IpAddr, last: IpAddr) -> Clients {
+        let mut clients = Clients::default();
+        match (first, last) {
+            _ if first > last => {}
+            (IpAddr::V4(first), IpAddr::V4(last)) => {
+                clients.v4.push((first.to_bits().into(), last.to_bits().into()))
+            }
+            (IpAddr::V6(first), IpAddr::V6(last)) => clients.v6.push((first.to_bits(), last.to_bits())),
+            _ => {}
+        }
+        clients
+    }
+
+    pub fn of(networks: impl IntoIterator<Item = IpNet>) -> Clients {
+        let (mut v4, mut v6) = (Ranges::new(), Ranges::new());
+        for network in networks {
+            let one = Clients::range(network.network(), network.broadcast());
+            v4.extend(one.v4);
+            v6.extend(one.v6);
+        }
+        Clients {
+            v4: merged(v4),
+            v6: merged(v6),
+        }
+    }
+
+    /// Reads a list of `skep.ingress.allow`, where an empty list means everybody.
+    pub fn allowed_by(list: &[IpNet]) -> Clients {
+        match list {
+            [] => Clients::all(),
+            list => Clients::of(list.iter().copied()),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.v4.is_empty() && self.v6.is_empty()
+    }
+
+    pub fn or(&self, other: &Clients) -> Clients {
+        Clients {
+            v4: merged([self.v4.as_slice(), &other.v4].concat()),
+            v6: merged([self.v6.as_slice(), &other.v6].concat()),
+        }
+    }
+
+    pub fn without(&self, other: &Clients) -> Clients {
+        Clients {
+            v4: difference(&self.v4, &other.v4),
+            v6: difference(&self.v6, &other.v6),
+        }
+    }
+
+    pub fn and(&self, other: &Clients) -> Clients {
+        self.without(&self.without(other))
+    }
+
+    /// The shortest list of networks that covers exactly these addresses.
+    pub fn networks(&self) -> Vec<IpNet> {
+        let v4 = self.v4.iter().flat_map(|range| blocks(*range, Ipv4Addr::BITS));
+        let v4 = v4.map(|(first, length)| (IpAddr::from(Ipv4Addr::from(first as u32)), length));
+        let v6 = self.v6.iter().flat_map(|range| blocks(*range, Ipv6Addr::BITS));
+        let v6 = v6.map(|(first, length)| (IpAddr::from(Ipv6Addr::from(first)), length));
+        v4.chain(v6)
+            .flat_map(|(first, length)| IpNet::new(first, length))
+            .collect()
+    }
+
+    /// The value of `skep.ingress.allow` that admits these clients.
+    pub fn label(&self) -> String {
+        let word = |network: &IpNet| match network.prefix_len() == network.max_prefix_len() {
+            true => network.addr().to_string(),
+            false => network.to_string(),
+        };
+        match self {
+            _ if self.is_empty() => NOBODY.to_string(),
+            _ if *self == Clients::all() => ALL.to_string(),
+            _ => Vec::from_iter(self.networks().iter().map(word)).join(","),
+        }
+    }
+}
+
+fn merged(mut ranges: Ranges) -> Ranges {
+    ranges.sort_unstable();
+    let mut result = Ranges::new();
+    for (first, last) in ranges {
+        match result.last_mut() {
+            Some((_, end)) if first <= end.saturating_add(1) => *end = last.max(*end),
+            _ => result.push((first, last)),
+        }
+    }
+    result
+}
+
+fn difference(ranges: &[(u128, u128)], holes: &[(u128, u128)]) -> Ranges {
+    let mut result = Ranges::new();
+    for &(first, last) in ranges {
+        let mut rest = Some(first);
+        let near = &holes[holes.partition_point(|(_, end)| *end < first)..];
+        for &(start, end) in near.iter().take_while(|(start, _)| *start <= last) {
+            result.extend(rest.filter(|rest| *rest < start).map(|rest| (rest, start - 1)));
+            rest = end.checked_add(1);
+        }
+        result.extend(rest.filter(|rest| *rest <= last).map(|rest| (rest, last)));
+    }
+    result
+}
+
+/// Cuts a range of addresses with `bits` bits into networks. Returns the first address and the prefix length of each.
+fn blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
+    let end_of =
+        |start: u128, host_bits: u32| start | u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
+    let (mut next, mut blocks) = (Some(first), Vec::new());
+    while let Some(start) = next.filter(|start| *start <= last) {
+        let mut sizes = (0..=start.trailing_zeros().min(bits)).rev();
+        let host_bits = sizes.find(|size| end_of(start, *size) <= last).unwrap_or(0);
+        blocks.push((start, (bits - host_bits) as u8));
+        next = end_of(start, host_bits).checked_add(1);
+    }
+    blocks
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_orchestrator::network::allow::parse;
+
+    use super::*;
+
+    fn clients(label: &str) -> Clients {
+        Clients::allowed_by(&parse(label).unwrap())
+    }
+
+    #[test]
+    fn labels_are_as_short_as_possible() {
+        assert_eq!(clients("10.0.0.0/9,10.128.0.0/9,10.1.2.3").label(), "10.0.0.0/8");
+        assert_eq!(clients("0.0.0.0/0,::/0").label(), "all");
+        assert_eq!(
+            Clients::all().without(&clients("64.0.0.0/2,::/1")).label(),
+            "0.0.0.0/2,128.0.0.0/1,8000::/1"
+        );
+        assert_eq!(clients("10.0.0.0/8").and(&clients("fd00::/8")).label(), NOBODY);
+        assert_eq!(Clients::all().without(&Clients::all()), Clients::default());
+    }
+
+    /// Compares the operations with those on bits, for all subsets of the last six IPv6 addresses, where sums overflow.
+    #[test]
+    fn operations_agree_with_those_on_bits() {
+        let set = |bits: u8| {
+            let members = (0..6u8).filter(|bit| bits & (1u8 << bit) != 0);
+            Clients::of(members.map(|bit| IpAddr::from(Ipv6Addr::from(u128::MAX - u128::from(bit))).into()))
+        };
+        for (one, other) in (0..64).flat_map(|one| (0..64).map(move |other| (one, other))) {
+            assert_eq!(set(one).or(&set(other)), set(one | other));
+            assert_eq!(set(one).and(&set(other)), set(one & other));
+            assert_eq!(set(one).without(&set(other)), set(one & !other));
+            assert_eq!(Clients::of(set(one).networks()), set(one));
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Builds the table of names that containers can resolve. If a container is on a non-internal network, it can also resolve names
+//! outside the swarm. Some containers also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
+//!
+//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and aliases resolve to its VIP,
+//! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names, which
+//! include its host name. A task without a health check has its names from its start, before it listens. The ingress
+//! network has no names, because services do not reach each other through it.
+//!
+//! If none of the container's networks knows a name, the query goes to Docker's resolver inside the container. That resolver also
+//! knows the `--dns` servers and the names on the node's local networks.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use skep_dns::{Client, Inside, StartingTask, Table, Zone};
+use skep_model::{
+    Address, EndpointItem, Items, NetworkAttachment, NetworkItem, ServiceItem, TaskItem, TaskState,
+};
+
+/// Docker's resolver in each container that is on a network of its own.
+pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+const DNS_PORT: u16 = 53;
+
+/// The table for a node with these items. `namespaces` are the network namespaces of local containers, by address.
+pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
+    let known = Known::new(items, namespaces);
+    let mut table = Table::default();
+    for network in items.networks.values().filter(|network| !network.ingress) {
+        table
+            .networks
+            .insert(network.network_id.clone(), known.zone(network));
+    }
+    table.clients = known.clients(namespaces);
+    table
+}
+
+/// The items, and the local containers that may ask.
+struct Known<'a> {
+    items: &'a Items,
+    containers: BTreeMap<String, Container<'a>>,
+    /// By network id.
+    services: BTreeMap<&'a str, Vec<&'a ServiceItem>>,
+    /// By network id, except those that drain: names do not resolve to them.
+    endpoints: BTreeMap<&'a str, Vec<&'a EndpointItem>>,
+}
+
+/// A local container.
+#[derive(Default)]
+struct Container<'a> {
+    attachments: Vec<&'a NetworkAttachment>,
+    /// Docker's resolver in the container may know more than the node's servers.
+    asks_docker: bool,
+    /// The container may run a VPN. Queries that the node forwarded would bypass its tunnel and its firewall.
+    has_net_admin: bool,
+    service_id: &'a str,
+    /// See [`Client::links`].
+    links: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl<'a> Known<'a> {
+    fn new(items: &'a Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
+        let mut containers: BTreeMap<String, Container> = BTreeMap::new();
+        // Task items tell who may ask: a task asks from its start to its end, but has an endpoint only while it runs. Ended tasks
+        // are left out, because their addresses may belong to others now.
+        let tasks = items.tasks.values();
+        for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
+            let container = Container {
+                attachments: task.networks.iter().collect(),
+                asks_docker: has_servers(task) || task.has_node_local_network(),
+                has_net_admin: task.has_net_admin(),
+                service_id: &task.service_id,
+                links: BTreeMap::new(),
+            };
+            containers.insert(format!("task/{}", task.id), container);
+        }
+        for attachment in items.attachments.values() {
+            // A plain container has one attachment for each network. During `docker network connect`, the new attachment has a
+            // namespace before it has a container id.
+            let mut addresses = attachment.network.addresses.iter();
+            let namespace = addresses.find_map(|address| namespaces.get(&address.ip()));
+            let container = match (namespace, attachment.container_id.as_str()) {
+                (Some(path), _) => format!("namespace/{}", path.display()),
+                (None, "") => format!("attachment/{}", attachment.id),
+                (None, id) => format!("container/{id}"),
+            };
+            let container = containers.entry(container).or_default();
+            container.attachments.push(&attachment.network);
+            container.asks_docker = true;
+            let links = attachment
+                .links
+                .iter()
+                .map(|(alias, name)| (key(alias), key(name)));
+            container
+                .links
+                .insert(attachment.network.network_id.clone(), links.collect());
+        }
+        let mut services: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for service in items.services.values() {
+            services.entry(&service.network_id).or_default().push(service);
+        }
+        let mut endpoints: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for endpoint in items
+            .endpoints
+            .values()
+            .filter(|endpoint| !endpoint.draining || endpoint.resolves_early)
+        {
+            endpoints.entry(&endpoint.network_id).or_default().push(endpoint);
+        }
+        Self {
+            items,
+            containers,
+            services,
+            endpoints,
+        }
+    }
+
+    fn zone(&self, network: &NetworkItem) -> Zone {
+        let mut zone = Zone {
+            name: network.name.clone(),
+            ..Zone::default()
+        };
+        let id = network.network_id.as_str();
+        let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
+        let mut tasks: BTreeMap<&str, Vec<&EndpointItem>> = BTreeMap::new();
+        for endpoint in endpoints {
+            tasks.entry(&endpoint.service_id).or_default().push(endpoint);
+        }
+        for service in self.services.get(id).into_iter().flatten() {
+            let own = tasks.remove(service.service_id.as_str()).unwrap_or_default();
+            add_service(&mut zone, service, &own);
+        }
+        for endpoint in endpoints {
+            let addresses = ips(&endpoint.addresses);
+            for name in &endpoint.names {
+                add_endpoints(&mut zone, name, &[endpoint]);
+            }
+            if let Some(name) = endpoint.names.first() {
+                let known = addresses.into_iter().map(|address| (address, name.clone()));
+                zone.reverse.extend(known);
+            }
+        }
+        zone
+    }
+
+    fn clients(&self, namespaces: &BTreeMap<IpAddr, PathBuf>) -> BTreeMap<IpAddr, Client> {
+        let mut clients = BTreeMap::new();
+        for container in self.containers.values() {
+            let attachments = &container.attachments;
+            let addresses = || {
+                let all = attachments.iter().flat_map(|attached| &attached.addresses);
+                all.map(|address| address.ip())
+            };
+            let namespace = addresses().find_map(|address| namespaces.get(&address));
+            let mut networks: Vec<&NetworkItem> = attachments
+                .iter()
+                .filter_map(|attached| self.items.networks.get(&attached.network_id))
+                .collect();
+            // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
+            networks.sort_by_key(|network| (network.internal, &network.name));
+            // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
+            let internal_only = networks.iter().all(|network| network.internal);
+            // The managers resolve the swarm's names for the gateway. If its resolver knew them, any container on its networks could
+            // take the name of an external authentication server.
+            let mut gateways = self.items.gateways.values();
+            if gateways.any(|gateway| gateway.service_id == container.service_id) {
+                networks.clear();
+            }
+            let client = Client {
+                networks: networks
+                    .iter()
+                    .filter(|network| !network.ingress && !network.is_node_local())
+                    .map(|network| network.network_id.clone())
+                    .collect(),
+                internal_only,
+                service_id: container.service_id.to_string(),
+                links: container.links.clone(),
+                own: namespace
+                    .filter(|_| container.asks_docker || (container.has_net_admin && !internal_only))
+                    .map(|namespace| Inside {
+                        namespace: namespace.clone(),
+                        address: SocketAddr::new(DOCKER_RESOLVER.into(), DNS_PORT),
+                    }),
+            };
+            // A query may come from any of the container's addresses, ingress included.
+            clients.extend(addresses().map(|address| (address, client.clone())));
+        }
+        clients
+    }
+}
+
+fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[&EndpointItem]) {
+    let vips = ips(&service.vips);
+    for name in std::iter::once(&service.name).chain(&service.aliases) {
+        if vips.is_empty() {
+            add_endpoints(zone, name, tasks);
+        } else {
+            add_all(zone, name, &vips);
+        }
+        add_endpoints(zone, &format!("tasks.{name}"), tasks);
+    }
+    zone.reverse
+        .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
+}
+
+fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointItem]) {
+    let mut running = Vec::new();
+    for endpoint in endpoints {
+        if !endpoint.resolves_early {
+            running.extend(ips(&endpoint.addresses));
+            continue;
+        }
+        let starting = zone.starting.entry(key(name)).or_default();
+        for address in ips(&endpoint.addresses) {
+            if starting.iter().all(|task| task.address != address) {
+                let service_id = endpoint.service_id.clone();
+                starting.push(StartingTask { service_id, address });
+            }
+        }
+    }
+    add_all(zone, name, &running);
+}
+
+/// The form in which the table stores a name.
+fn key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+fn has_servers(task: &TaskItem) -> bool {
+    let dns = task.spec.container.dns.as_ref();
+    dns.is_some_and(|dns| !dns.nameservers.is_empty())
+}
+
+/// Makes a name known, with or without addresses: the name of a service without tasks still belongs to the swarm, and is not forwarded
+/// to other servers.
+fn add_all(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
+    if name.is_empty() {
+        return;
+    }
+    let known = zone.names.entry(key(name)).or_default();
+    for address in addresses {
+        if !known.contains(address) {
+            known.push(*address);
+        }
+    }
+}
+
+fn ips(addresses: &[Address]) -> Vec<IpAddr> {
+    addresses.iter().map(|address| address.ip()).collect()
+}
+
+#[cfg(test)]
+mod tests;

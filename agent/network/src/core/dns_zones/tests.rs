@@ -1,0 +1,194 @@
+//! Tests which addresses a service's name resolves to as ports, nodes and ingress addresses come and go.
+
+use skep_model::{IngressAddressItem, PublishedTask, ZoneItem};
+
+use super::*;
+
+const ZONE: &str = "swarm.lan";
+/// The node whose kernel answers while the probes miss it.
+const SILENT: u32 = 4;
+
+fn node(index: u32, ready: bool) -> Items {
+    Items::of(PeerItem {
+        node_id: format!("n{index}"),
+        index,
+        underlay: format!("192.0.2.{index}"),
+        ready,
+        ..PeerItem::default()
+    })
+}
+
+fn port(target_port: u32, published_port: u32, mode: PublishMode) -> PortConfig {
+    PortConfig {
+        target_port,
+        published_port,
+        publish_mode: mode as i32,
+        ..PortConfig::default()
+    }
+}
+
+/// Three nodes, the last of them down, and a service on node 1 with port 8080.
+fn items() -> Items {
+    let mut items: Items = [node(1, true), node(2, true), node(3, false)]
+        .into_iter()
+        .collect();
+    items.put(ZoneItem {
+        name: ZONE.to_string(),
+    });
+    items.put(NamedItem {
+        service_id: "web".to_string(),
+        names: vec!["shop_web".to_string(), "web.shop".to_string()],
+        nodes: vec![1],
+        ..NamedItem::default()
+    });
+    items.put(PublishedItem {
+        service_id: "web".to_string(),
+        ports: vec![port(80, 8080, PublishMode::Ingress)],
+        tasks: vec![PublishedTask {
+            node_index: 1,
+            ..PublishedTask::default()
+        }],
+        ..PublishedItem::default()
+    });
+    items
+}
+
+fn entry(items: &Items, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Option<Entry> {
+    let scene = Scene {
+        items,
+        alive: &alive.iter().copied().collect(),
+        silent: &BTreeSet::from([SILENT]),
+        self_index: 2,
+        own: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
+        hosts: &hosts.iter().map(ToString::to_string).collect(),
+    };
+    zones(&scene).get(ZONE, name).cloned()
+}
+
+fn addresses(items: &Items, alive: &[(u32, bool)], name: &str) -> Vec<String> {
+    let entry = entry(items, alive, &[], name).unwrap_or_else(|| panic!("{name} is not there"));
+    entry.addresses.iter().map(ToString::to_string).collect()
+}
+
+fn ingress(id: &str, address: &str, dedicated: bool) -> Items {
+    Items::of(IngressAddressItem {
+        id: id.to_string(),
+        address: address.parse().unwrap(),
+        dedicated,
+        ..IngressAddressItem::default()
+    })
+}
+
+#[test]
+fn every_living_node_answers_a_published_port() {
+    let mut items = items();
+    for name in ["shop_web", "web.shop"] {
+        assert_eq!(addresses(&items, &[], name), ["192.0.2.1", "192.0.2.2"]);
+    }
+    // No task is left.
+    assert!(addresses(&items, &[(1, false)], "shop_web").is_empty());
+    items.named.get_mut("web").unwrap().nodes = vec![1, 2];
+    assert_eq!(addresses(&items, &[(1, false)], "shop_web"), ["192.0.2.2"]);
+    items.published.get_mut("web").unwrap().has_ipv6 = true;
+    assert_eq!(
+        addresses(&items, &[(1, false)], "shop_web"),
+        ["192.0.2.2", "2001:db8::2"]
+    );
+    items.published.clear();
+    assert_eq!(entry(&items, &[], &[], "shop_web"), None);
+}
+
+#[test]
+fn a_name_outlives_the_agent_of_its_only_task() {
+    let mut items = items();
+    items.extend([node(SILENT, true)]);
+    items.named.get_mut("web").unwrap().nodes = vec![SILENT];
+    let missed = [(SILENT, false)];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.1", "192.0.2.2"]);
+    items.named.get_mut("web").unwrap().host_ports = vec![port(5432, 5433, PublishMode::Host)];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.4"]);
+    items.named.get_mut("web").unwrap().nodes = vec![1, SILENT];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.1"]);
+}
+
+#[test]
+fn ingress_addresses_come_first() {
+    let mut items = items();
+    items.extend([
+        ingress("a", "192.0.2.100/24", false),
+        ingress("b", "192.0.2.101/24", true),
+    ]);
+    assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.100"]);
+    let published = items.published.get_mut("web").unwrap();
+    published.ingress_address = Some("192.0.2.101/24".parse().unwrap());
+    assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.101"]);
+}
+
+#[test]
+fn only_nodes_with_a_task_answer_ports_of_the_host() {
+    let mut items = items();
+    items.extend([ingress("a", "192.0.2.100/24", false)]);
+    items.published.clear();
+    items.named.get_mut("web").unwrap().host_ports = vec![port(5432, 5433, PublishMode::Host)];
+    assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.1"]);
+    let found = entry(&items, &[], &[], "_postgresql._tcp.web.shop").unwrap();
+    assert_eq!(
+        found.ports,
+        [Port {
+            host: "web.shop".to_string(),
+            number: 5433
+        }]
+    );
+    // Its label says how clients reach it.
+    let node = items.peers.get_mut("n1").unwrap();
+    node.client_addresses = vec!["198.51.100.1".parse().unwrap()];
+    assert_eq!(addresses(&items, &[], "shop_web"), ["198.51.100.1"]);
+}
+
+#[test]
+fn hosts_of_routers_lead_to_the_gateway() {
+    let mut items = items();
+    items.extend([ingress("a", "192.0.2.101/24", true)]);
+    items.put(NamedItem {
+        service_id: "gate".to_string(),
+        names: vec!["gate".to_string()],
+        nodes: vec![2],
+        is_gateway: true,
+        ..NamedItem::default()
+    });
+    items.put(PublishedItem {
+        service_id: "gate".to_string(),
+        ports: vec![port(80, 80, PublishMode::Ingress)],
+        ingress_address: Some("192.0.2.101/24".parse().unwrap()),
+        ..PublishedItem::default()
+    });
+    let hosts = [
+        "shop.swarm.lan",
+        "shop_web.swarm.lan",
+        "swarm.lan",
+        "shop.other.lan",
+        "myswarm.lan",
+    ];
+    for name in ["shop", "shop_web"] {
+        let found = entry(&items, &[], &hosts, name).unwrap();
+        assert_eq!(found.addresses, [IpAddr::from([192, 0, 2, 101])], "{name}");
+    }
+    assert_eq!(entry(&items, &[], &hosts, "other"), None);
+}
+
+#[test]
+fn ports_have_names_and_numbers() {
+    let words = |port| words(&port).into_iter().map(|(word, _)| word).collect::<Vec<_>>();
+    assert_eq!(words(port(443, 1, PublishMode::Host)), ["443", "https"]);
+    assert_eq!(words(port(3000, 1, PublishMode::Host)), ["3000", "http"]);
+    let named = PortConfig {
+        name: "Admin".to_string(),
+        ..port(80, 1, PublishMode::Host)
+    };
+    assert_eq!(words(named), ["80", "admin"]);
+    let udp = PortConfig {
+        protocol: Protocol::Udp as i32,
+        ..port(4000, 1, PublishMode::Host)
+    };
+    assert_eq!(words(udp), ["4000"]);
+}

@@ -1,0 +1,601 @@
+//! The node's firewall rules: the nftables table `skep`, and rules in the iptables chain DOCKER-USER or FORWARD. They control traffic
+//! to and from containers, `docker run -p` on overlays, and masquerading. `network/io/nft.rs` runs `nft`.
+//!
+//! The table and the rules are always recomputed as a whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use skep_ebpf_loader::{
+    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, Tables, placeholders, published,
+};
+
+use crate::core::bridges::first_alias;
+use crate::core::fixed::RESOLVER;
+use crate::core::forwarding::host::ACCEPTED;
+use crate::core::host_ports::PortRecord;
+use crate::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
+use crate::core::ports::{Port, protocol_name, ranges};
+use crate::core::records::Local;
+
+/// The name of Skep's nftables table, which is in the family `inet`.
+pub const TABLE: &str = "skep";
+/// Matches packets to any address of this host.
+const TO_HOST: &str = "fib daddr type local";
+
+#[derive(Debug, Clone)]
+pub struct FirewallInputs<'a> {
+    /// The published ports on which this node accepts connections.
+    pub ports: &'a BTreeSet<Port>,
+    /// Published ports that answer only on one ingress address.
+    pub dedicated: Vec<Dedicated>,
+    /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
+    pub locals: Vec<&'a Local>,
+    pub gwbridge: Option<&'a GwbridgeEntry>,
+    /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
+    pub open_bridges: BTreeSet<u32>,
+    /// When this node itself connects to a published port, the connection is redirected to this placeholder address.
+    pub mesh_address: Ipv4Addr,
+    /// The source address of the node's own connections to published ports.
+    pub node_address: Ipv4Addr,
+    /// UDP port of the VXLAN device.
+    pub data_path_port: u16,
+    /// The node's advertised address, if the node is behind one-to-one NAT.
+    pub public_address: Option<IpAddr>,
+    /// The text of additional chains, which come from `network/core/limits.rs` and `network/core/source_ports.rs`.
+    pub limits: String,
+}
+
+/// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `placeholder`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Dedicated {
+    pub address: Ipv4Addr,
+    pub placeholder: Ipv4Addr,
+    pub port: Port,
+}
+
+/// Lists the ports that are published on only one ingress address.
+pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
+    let placeholders = placeholders(&tables.ingress);
+    let ports = tables.published.iter().filter_map(|entry| {
+        if entry.flags & published::HOST != 0 {
+            return None;
+        }
+        let address = entry.ingress_address?;
+        let placeholder = *placeholders.get(&address)?;
+        let IpAddr::V4(address) = address else { return None };
+        let port = Port {
+            protocol: entry.protocol,
+            number: entry.published_port,
+        };
+        Some(Dedicated {
+            address,
+            placeholder,
+            port,
+        })
+    });
+    let mut found: Vec<Dedicated> = ports.collect();
+    found.sort_unstable();
+    found
+}
+
+/// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
+///
+/// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
+/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges have no program, so the
+///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
+///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
+///   address. For these processes, the rules only replace a loopback source address.
+/// - The host and its overlay containers reach a `docker run -p` port at its alias (`bridges.rs`), because the data plane gives all
+///   replies to the host that source. They come from the address of `docker_gwbridge`. Outside clients keep their address.
+/// - A container's default gateway stands for the address of `docker_gwbridge`.
+/// - Containers reach Docker's bridge networks only through published ports.
+/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
+/// - No container reaches the node's loopback, and no other host reaches a port that is published there.
+/// - Connections into an overlay can be opened from outside only through a published port.
+/// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
+/// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
+/// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and
+///   nodes recognise each other by that address alone.
+pub fn script(inputs: &FirewallInputs<'_>) -> String {
+    let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
+    let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
+    let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
+    let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
+    let gwbridge = inputs
+        .gwbridge
+        .map(|bridge| gwbridge_chains(inputs, bridge))
+        .unwrap_or_default();
+    // nft has no empty sets, and no interface has the index 0.
+    let open: Vec<String> = [0]
+        .iter()
+        .chain(&inputs.open_bridges)
+        .map(ToString::to_string)
+        .collect();
+    let open = open.join(", ");
+    let bridge_clients = inputs
+        .gwbridge
+        .map(|bridge| bridge_client_rule(bridge, &open))
+        .unwrap_or_default();
+    let mesh = inputs.mesh_address;
+    let node = inputs.node_address;
+    let group = ENDPOINT_GROUP;
+    let data_path_port = inputs.data_path_port;
+    let limits = &inputs.limits;
+    let hairpin = hairpin_chains(inputs, &open);
+    format!(
+        "table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+\tchain skep_first {{
+\t\ttype filter hook prerouting priority raw; policy accept;
+\t\tudp dport {data_path_port} meta iifkind \"bridge\" fib saddr . iif oif missing counter drop
+\t\tip daddr {node} udp dport {data_path_port} notrack accept
+\t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
+\t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
+\t}}
+\tchain skep_tunnel {{
+\t\ttype filter hook output priority raw; policy accept;
+\t\tudp dport {data_path_port} notrack
+\t}}
+{limits}{hairpin}\tchain skep_local_clients {{
+{to_aliases}\t}}
+{gwbridge}\tchain skep_prerouting {{
+\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
+{to_mesh}\t\tiifgroup {group} goto skep_local_clients
+{to_containers}\t}}
+\tchain skep_output {{
+\t\ttype nat hook output priority -100; policy accept;
+\t\tip daddr != {RESOLVER} goto skep_local_clients
+\t}}
+\tchain skep_inbound {{
+\t\t# Runs before Docker masquerades the subnets of its bridges.
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {placeholders} }} snat ip to {node}
+\t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
+\t\tiifgroup {group} oifgroup {group} snat ip to {node}
+{bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
+\t}}
+\tchain skep_postrouting {{
+\t\ttype nat hook postrouting priority srcnat; policy accept;
+\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" masquerade
+\t}}
+\tchain skep_to_bridge {{
+\t\tct status dnat accept
+\t\tcounter drop
+\t}}
+\tchain skep_forward {{
+\t\ttype filter hook forward priority filter; policy accept;
+\t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
+\t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
+\t\tiifgroup {group} meta oifkind \"bridge\" oif != {{ {open} }} goto skep_to_bridge
+\t}}
+\tchain skep_disguised {{
+\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
+\t\tudp dport {data_path_port} ct status snat counter drop
+\t}}
+\tchain skep_own {{
+\t\ttype filter hook output priority filter; policy accept;
+\t\toifgroup {group} ct state new ct status & dnat == 0 counter reject with icmpx type admin-prohibited
+\t}}
+}}
+"
+    )
+}
+
+/// Returns the rule that translates the source of connections from Docker's bridges to `docker run -p` ports. Engine 28 drops packets
+/// for a bridge container's own address that arrive on another interface, even replies.
+///
+/// The new source is the network address of `docker_gwbridge`, which no container has. With an address of the host, replies would
+/// arrive on that bridge, and older Engines forward nothing between two bridges.
+fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
+    let source = gwbridge.address.network();
+    format!(
+        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {{ {open_bridges} }} snat ip to {source}\n"
+    )
+}
+
+/// Returns the chains that serve the node's public address to the host and its containers, because many routers do not send such
+/// packets back. Packets from outside must not match: the allow lists cover only the addresses that the host has.
+fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
+    let Some(public) = inputs.public_address else {
+        return String::new();
+    };
+    let node = inputs.node_address;
+    let to_mesh = mesh_rules(inputs, "");
+    let to_aliases = port_rules(inputs, "", |local| alias_of(inputs, local));
+    let to_containers = port_rules(inputs, "", |local| local.address);
+    let from_aliases = inputs.gwbridge.map_or_else(String::new, |bridge| {
+        format!("\t\tip daddr {public} iif {} goto skep_hairpin\n", bridge.ifindex)
+    });
+    format!(
+        "\tchain skep_hairpin {{
+{to_mesh}{to_aliases}\t\tmeta nfproto ipv4 dnat ip to {node}
+\t}}
+\tchain skep_hairpin_bridges {{
+{to_containers}\t\tgoto skep_hairpin
+\t}}
+\tchain skep_hairpin_in {{
+\t\ttype nat hook prerouting priority dstnat - 3; policy accept;
+{from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
+\t\tip daddr {public} meta iifkind \"bridge\" iif != {{ {open_bridges} }} goto skep_hairpin_bridges
+\t}}
+\tchain skep_hairpin_out {{
+\t\ttype nat hook output priority -103; policy accept;
+\t\tip daddr {public} goto skep_hairpin
+\t}}
+"
+    )
+}
+
+/// Returns the rules for ports on dedicated ingress addresses. No other published port answers on these addresses, on any node.
+fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
+    let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
+    for entry in &inputs.dedicated {
+        let key = (entry.address, entry.placeholder, entry.port.protocol);
+        numbers.entry(key).or_default().push(entry.port.number);
+    }
+    let mut rules = String::new();
+    for ((address, placeholder, protocol), numbers) in numbers {
+        let (name, list) = (protocol_name(protocol), ranges(numbers).join(", "));
+        rules.push_str(&format!(
+            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {placeholder}\n"
+        ));
+    }
+    let addresses: BTreeSet<Ipv4Addr> = inputs.dedicated.iter().map(|entry| entry.address).collect();
+    for address in addresses {
+        rules.push_str(&format!("\t\tmeta nfproto ipv4 ip daddr {address} accept\n"));
+    }
+    rules
+}
+
+/// Rules for the swarm's published ports on the addresses that `destination` matches.
+fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
+    let mut rules = String::new();
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
+        let numbers = ranges(ports.map(|port| port.number));
+        if numbers.is_empty() {
+            continue;
+        }
+        let name = protocol_name(protocol);
+        let list = numbers.join(", ");
+        let mesh = inputs.mesh_address;
+        let rule = format!(
+            "\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {name} dport {{ {list} }} dnat ip to {mesh}\n"
+        );
+        rules.push_str(&rule);
+    }
+    rules
+}
+
+/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias is for the host or for the
+/// container's gateway, because the data plane translates no others.
+fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
+    let index = bridge.ifindex;
+    let address = bridge.address.addr();
+    let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
+    let node = inputs.node_address;
+    // Replies to loopback clients carry the bridge's address while they are routed. The alternative, `route_localnet`, would open the
+    // loopback to the bridge even after Skep is removed.
+    let loopback_reply =
+        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
+    let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
+    format!(
+        "\tchain skep_gateway {{
+{ports}\t\tmeta nfproto ipv4 dnat ip to {address}
+\t}}
+\tchain skep_from_aliases {{
+\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
+\t\tiif {index} ip saddr {aliases} fib daddr type != local goto skep_gateway
+\t\tiif {index} ip saddr {aliases} goto skep_local_clients
+\t}}
+\tchain skep_to_aliases {{
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {aliases} ip saddr != {node} snat ip to {address}
+\t}}
+\tchain skep_loopback_routed {{
+\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
+\t\t{loopback_reply} ip daddr set {address}
+\t}}
+\tchain skep_loopback_restored {{
+\t\ttype filter hook input priority 110; policy accept;
+\t\t{loopback_reply} ip daddr set ct original ip saddr
+\t}}
+"
+    )
+}
+
+/// The endpoint's alias, or its own address if it has none.
+fn alias_of(inputs: &FirewallInputs<'_>, local: &Local) -> Ipv4Addr {
+    let alias = inputs
+        .gwbridge
+        .and_then(|bridge| bridge.aliases.get(&local.address));
+    alias.copied().unwrap_or(local.address)
+}
+
+/// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the match for 0.0.0.0.
+fn port_rules(inputs: &FirewallInputs<'_>, wildcard: &str, target: impl Fn(&Local) -> Ipv4Addr) -> String {
+    let mut rules = String::new();
+    for local in &inputs.locals {
+        for record in local.ports.iter().filter(|record| record.host_ip.is_ipv4()) {
+            rules.push_str(&port_rule(record, wildcard, target(local)));
+        }
+    }
+    rules
+}
+
+fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
+    let PortRecord {
+        host_ip,
+        host_port,
+        container_port,
+        ..
+    } = record;
+    let destination = if host_ip.is_unspecified() {
+        wildcard.to_string()
+    } else {
+        format!("ip daddr {host_ip}")
+    };
+    let protocol = protocol_name(record.port().protocol);
+    format!(
+        "\t\tmeta nfproto ipv4 {destination} {protocol} dport {host_port} dnat ip to {target}:{container_port}\n"
+    )
+}
+
+/// A chain of iptables that our packets must pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Chain {
+    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
+    DockerUser,
+    Forward,
+    Input,
+    Output,
+}
+
+impl Chain {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Chain::DockerUser => "DOCKER-USER",
+            Chain::Forward => "FORWARD",
+            Chain::Input => "INPUT",
+            Chain::Output => "OUTPUT",
+        }
+    }
+
+    /// Returns the `iptables` arguments for each of our rules in this chain. The arguments omit the command and the chain's name.
+    pub fn rules(self) -> Vec<Vec<String>> {
+        match self {
+            Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
+            Chain::Input => vec![resolver_rule()],
+            Chain::Output => vec![mesh_rule()],
+        }
+    }
+}
+
+/// Whether a policy or another program's rule may block packets. `listed` is the output of `iptables -S CHAIN`.
+pub fn may_block(chain: Chain, listed: &str) -> bool {
+    let accepts = format!("-P {} ACCEPT", chain.name());
+    !listed
+        .lines()
+        .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
+}
+
+/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns DOCKER-USER if that chain is
+/// in use. Otherwise returns FORWARD if a rule or policy there may block packets. Such a policy may come from ufw, or from Docker
+/// before it was switched to nftables.
+pub fn chain_for_rules(forward: &str) -> Option<Chain> {
+    let jump = format!("-j {}", Chain::DockerUser.name());
+    if forward.lines().any(|line| line.ends_with(&jump)) {
+        return Some(Chain::DockerUser);
+    }
+    may_block(Chain::Forward, forward).then_some(Chain::Forward)
+}
+
+/// Whether a line of `iptables -S` is one of `accept_rules`.
+pub fn is_own_rule(line: &str) -> bool {
+    // Some versions of iptables print the comment in quotes.
+    line.replace('"', "").contains(&format!("--comment {COMMENT} "))
+}
+
+/// The comment that marks our rules.
+const COMMENT: &str = "skep";
+
+/// The comment that marks [`passed_rule`].
+const PASSED_COMMENT: &str = "skep-move";
+
+/// The `iptables` arguments of the rule that accepts passed connections (`network/core/passing/`). Their first host has checked them.
+pub fn passed_rule() -> Vec<String> {
+    let rule = format!(
+        "-m connmark --mark {ACCEPTED:#x}/{ACCEPTED:#x} -m comment --comment {PASSED_COMMENT} -j ACCEPT"
+    );
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// Whether [`passed_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
+pub fn is_passed_rule_first(listed: &str) -> bool {
+    let mut rules = listed
+        .lines()
+        .filter(|line| line.starts_with("-A ") && !is_own_rule(line));
+    rules.next().is_some_and(|rule| rule.contains(PASSED_COMMENT))
+}
+
+/// The `ip6tables` arguments of the rule that accepts bridged frames. The rule is no [`is_own_rule`]: it must stay as long as the policy.
+pub fn bridged_rule() -> Vec<String> {
+    let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// The rule that lets containers reach their node's DNS and metrics.
+fn resolver_rule() -> Vec<String> {
+    let (any, resolver) = (format!("{NAME_PREFIX}+"), RESOLVER.to_string());
+    let words = [
+        "-i",
+        &any,
+        "-d",
+        &resolver,
+        "-m",
+        "comment",
+        "--comment",
+        COMMENT,
+        "-j",
+        "ACCEPT",
+    ];
+    words.map(str::to_string).to_vec()
+}
+
+/// The rule that lets the node's processes reach published ports. Oracle's images reject all output to link-local addresses.
+fn mesh_rule() -> Vec<String> {
+    let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated connections.
+fn accept_rules() -> [Vec<String>; 2] {
+    let any = format!("{}+", NAME_PREFIX);
+    let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
+    let rule = |head: &[&str]| head.iter().chain(&comment).map(ToString::to_string).collect();
+    [
+        rule(&["-i", &any]),
+        rule(&[
+            "-o",
+            &any,
+            "-m",
+            "conntrack",
+            "--ctstate",
+            "RELATED,ESTABLISHED,DNAT",
+        ]),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_become_rules_for_bridged_containers() {
+        let port = |protocol, number| Port { protocol, number };
+        let ports = BTreeSet::from([
+            port(Protocol::Tcp, 8080),
+            port(Protocol::Tcp, 80),
+            port(Protocol::Udp, 53),
+        ]);
+        let inputs = FirewallInputs {
+            ports: &ports,
+            dedicated: Vec::new(),
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            data_path_port: 4789,
+            public_address: None,
+            limits: String::new(),
+        };
+        let script = script(&inputs);
+        assert_eq!(
+            script
+                .matches("tcp dport { 80, 8080 } dnat ip to 169.254.1.1")
+                .count(),
+            1
+        );
+        assert_eq!(
+            script.matches("udp dport { 53 } dnat ip to 169.254.1.1").count(),
+            1
+        );
+        assert!(script.contains("snat ip to 192.0.2.1"));
+    }
+
+    #[test]
+    fn a_dedicated_address_has_its_own_ports_only() {
+        let address = Ipv4Addr::new(192, 0, 2, 50);
+        let placeholder = Ipv4Addr::new(169, 254, 2, 7);
+        let inputs = FirewallInputs {
+            ports: &BTreeSet::from([Port {
+                protocol: Protocol::Tcp,
+                number: 80,
+            }]),
+            dedicated: vec![Dedicated {
+                address,
+                placeholder,
+                port: Port {
+                    protocol: Protocol::Tcp,
+                    number: 443,
+                },
+            }],
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            data_path_port: 4789,
+            public_address: None,
+            limits: String::new(),
+        };
+        let script = script(&inputs);
+        let at = |rule: &str| script.find(rule).unwrap_or_else(|| panic!("{rule} in {script}"));
+        let own = at("ip daddr 192.0.2.50 tcp dport { 443 } dnat ip to 169.254.2.7");
+        let nothing_else = at("ip daddr 192.0.2.50 accept");
+        let everybodys = at("tcp dport { 80 } dnat ip to 169.254.1.1");
+        assert!(own < nothing_else && nothing_else < everybodys, "{script}");
+    }
+
+    #[test]
+    fn ufw_does_not_keep_containers_from_their_dns() {
+        let own = "-A INPUT -d 169.254.1.53/32 -i skep+ -m comment --comment skep -j ACCEPT";
+        assert!(!may_block(Chain::Input, &format!("-P INPUT ACCEPT\n{own}\n")));
+        assert!(is_own_rule(&own.replace(" skep ", " \"skep\" ")));
+        assert!(may_block(
+            Chain::Input,
+            "-P INPUT DROP\n-A INPUT -j ufw-before-input\n"
+        ));
+        assert_eq!(Chain::Input.rules()[0][..4].join(" "), "-i skep+ -d 169.254.1.53");
+    }
+
+    #[test]
+    fn rules_go_where_packets_are_stopped() {
+        let own = "-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
+        let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
+        for (forward, chain) in [
+            // These cases are Docker with iptables, before version 28 and since version 28.
+            (
+                "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
+                Some(Chain::DockerUser),
+            ),
+            (
+                "-P FORWARD ACCEPT\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD",
+                Some(Chain::DockerUser),
+            ),
+            // These cases are Docker with nftables, both alone and together with ufw or other rules.
+            ("-P FORWARD ACCEPT", None),
+            ("", None),
+            (
+                "-P FORWARD DROP\n-A FORWARD -j ufw-before-forward",
+                Some(Chain::Forward),
+            ),
+            (&format!("-P FORWARD ACCEPT\n{reject}"), Some(Chain::Forward)),
+            // Nothing blocks packets any more, but our rules are still there.
+            (&format!("-P FORWARD ACCEPT\n{own}"), None),
+        ] {
+            assert_eq!(chain_for_rules(forward), chain, "{forward}");
+        }
+    }
+
+    #[test]
+    fn nothing_published_leaves_no_rule() {
+        let inputs = FirewallInputs {
+            ports: &BTreeSet::new(),
+            dedicated: Vec::new(),
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            data_path_port: 4789,
+            public_address: None,
+            limits: String::new(),
+        };
+        assert!(!script(&inputs).contains("dnat ip"));
+    }
+}

@@ -1,0 +1,342 @@
+//! Chooses the interface for an ingress address. The choices are the interface given with `--interface`, an interface in the address's
+//! subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority.
+//! The nodes of such a swarm must check whether the router answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use skep_ebpf_loader::IngressEntry;
+use skep_failover::Held;
+use skep_model::{IngressAddressItem, Items, ProviderState};
+
+use crate::core::links::{Link, NAME_PREFIX, Snapshot};
+
+/// Index of `lo` in every network namespace.
+const LOOPBACK: u32 = 1;
+/// So few observers are no majority of anything: see `docs/ingress.md`.
+const PAIR: usize = 2;
+
+/// One address as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Home {
+    pub address: IpAddr,
+    pub dedicated: bool,
+    /// None: this node has no interface for it.
+    pub interface: Option<Interface>,
+    /// The swarm is too small for a majority, so a node that misses the other looks at its own connection.
+    pub pair: bool,
+    /// The owners that have an ingress hook and have not confirmed that the provider routes the address to them.
+    pub unconfirmed: BTreeSet<u32>,
+}
+
+impl Home {
+    /// Whether the provider may still route the address to a living previous holder. Clouds filter source addresses, so replies
+    /// must not leave through the new holder yet.
+    pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
+        let is_unconfirmed = match held.holder {
+            Some(holder) => self.unconfirmed.contains(&holder),
+            None => !self.unconfirmed.is_empty(),
+        };
+        is_unconfirmed && held.previous.is_none_or(|previous| !dead.contains(&previous))
+    }
+}
+
+/// The interface that an address belongs on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    pub index: u32,
+    pub name: String,
+    pub mac: [u8; 6],
+    pub carrier: bool,
+    /// The node's own address there, for its questions to the router.
+    pub own: Option<Ipv4Addr>,
+    /// Router of the default route that leads out of it.
+    pub router: Option<Ipv4Addr>,
+    /// The address's subnet, where no address of this node makes the kernel know the way to it.
+    pub route: Option<IpNet>,
+}
+
+/// By index of the lease.
+pub type Homes = BTreeMap<u32, Home>;
+
+/// The homes of all ingress addresses on this node, and the problems with them.
+pub fn homes(
+    items: &Items,
+    snapshot: &Snapshot,
+    data_path_address: IpAddr,
+    self_index: u32,
+) -> (Homes, Vec<String>) {
+    let (mut homes, mut problems) = (Homes::new(), Vec::new());
+    for item in items.ingress_addresses.values() {
+        let (address, subnet) = (item.address.ip(), item.address.net());
+        let mut link = choose(item, subnet, snapshot, data_path_address);
+        // A running interface with IPv6 has at least a link-local address.
+        let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
+        if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
+            let problem = format!(
+                "this node cannot hold ingress address {address}: {} has no IPv6",
+                link.name
+            );
+            problems.extend(item.owners.contains(&self_index).then_some(problem));
+        } else if link.is_none() && !item.interface.is_empty() && item.owners.contains(&self_index) {
+            let name = &item.interface;
+            problems.push(format!(
+                "this node cannot hold ingress address {address}: it has no interface {name}"
+            ));
+        }
+        let interface = link.and_then(|link| interface(link, subnet, snapshot));
+        if let Some(link) = link
+            && interface.is_none()
+            && item.owners.contains(&self_index)
+        {
+            let name = &link.name;
+            problems.push(format!(
+                "this node cannot hold ingress address {address}: {name} is not an Ethernet interface"
+            ));
+        }
+        let unconfirmed = item
+            .provider
+            .iter()
+            .filter(|(_, status)| status.state() != ProviderState::Assigned);
+        let home = Home {
+            address,
+            dedicated: item.dedicated,
+            interface,
+            pair: item.observers.len() <= PAIR,
+            unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
+        };
+        homes.insert(item.index, home);
+    }
+    (homes, problems)
+}
+
+/// What the data plane is told of them.
+pub fn entries(homes: &Homes) -> Vec<IngressEntry> {
+    let entries = homes.values().map(|home| IngressEntry {
+        address: home.address,
+        ifindex: home.interface.as_ref().map_or(0, |interface| interface.index),
+        dedicated: home.dedicated,
+    });
+    entries.collect()
+}
+
+/// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public address arrives on the
+/// interface of the default route, and a private one on that of the data path.
+fn choose<'a>(
+    item: &IngressAddressItem,
+    subnet: IpNet,
+    snapshot: &'a Snapshot,
+    data_path_address: IpAddr,
+) -> Option<&'a Link> {
+    if !item.interface.is_empty() {
+        return snapshot.by_name(&item.interface);
+    }
+    let outside = snapshot
+        .links
+        .iter()
+        .filter(|link| link.index != LOOPBACK && !link.name.starts_with(NAME_PREFIX));
+    let address = subnet.addr();
+    let data_path = snapshot.by_address(data_path_address);
+    let has_default_route =
+        |link: &&Link| snapshot.default_routes_for(address).contains(&link.index) && link.mac.len() == 6;
+    let public = data_path
+        .into_iter()
+        .chain(outside.clone())
+        .find(has_default_route);
+    let same_subnet = outside
+        .clone()
+        .find(|link| link.addresses.iter().any(|own| subnet.contains(own)));
+    let wider_subnet = outside
+        .clone()
+        .find(|link| link.subnets.iter().any(|own| own.contains(&address)));
+    let is_private = match address {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    };
+    same_subnet
+        .or(wider_subnet)
+        .or(public.filter(|_| !is_private))
+        .or(data_path)
+}
+
+/// None: it has no Ethernet address, so nothing could be announced on it.
+fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
+    let own = link.subnets.iter().find_map(|known| match known {
+        IpNet::V4(known) if subnet.contains(&IpAddr::V4(known.addr())) => Some(known.addr()),
+        _ => None,
+    });
+    let first = link.subnets.iter().find_map(|known| match known {
+        IpNet::V4(known) => Some(known.addr()),
+        IpNet::V6(_) => None,
+    });
+    let is_known = snapshot
+        .links
+        .iter()
+        .flat_map(|link| &link.subnets)
+        .any(|known| known.contains(&subnet.addr()));
+    let route = (!is_known && subnet.prefix_len() < subnet.max_prefix_len()).then(|| subnet.trunc());
+    Some(Interface {
+        index: link.index,
+        name: link.name.clone(),
+        mac: link.mac.as_slice().try_into().ok()?,
+        carrier: link.running,
+        own: own.or(first),
+        router: snapshot.routers.get(&link.index).copied(),
+        route,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn link(index: u32, name: &str, subnets: &[&str]) -> Link {
+        let subnets: Vec<IpNet> = subnets.iter().map(|subnet| subnet.parse().unwrap()).collect();
+        Link {
+            index,
+            name: name.to_string(),
+            mtu: 1500,
+            up: true,
+            running: true,
+            mac: vec![2, 0, 0, 0, 0, index as u8],
+            vxlan: None,
+            addresses: subnets.iter().map(IpNet::addr).collect(),
+            subnets,
+            ..Link::default()
+        }
+    }
+
+    fn snapshot() -> Snapshot {
+        Snapshot {
+            links: vec![
+                link(1, "lo", &["127.0.0.1/8", "192.168.50.200/32"]),
+                link(2, "eth0", &["10.0.0.1/24"]),
+                link(3, "eth1", &["192.168.50.1/24"]),
+                link(4, "eth2", &[]),
+            ],
+            routers: BTreeMap::from([(3, Ipv4Addr::new(192, 168, 50, 254))]),
+            default_routes: [3].into(),
+            bridges: Default::default(),
+            ..Snapshot::default()
+        }
+    }
+
+    fn items(address: &str, interface: &str, observers: &[u32]) -> Items {
+        Items::of(IngressAddressItem {
+            id: "a".to_string(),
+            index: 9,
+            address: address.parse().unwrap(),
+            interface: interface.to_string(),
+            owners: vec![1],
+            observers: observers.to_vec(),
+            ..IngressAddressItem::default()
+        })
+    }
+
+    fn home(address: &str, interface: &str) -> (Home, Vec<String>) {
+        let items = items(address, interface, &[1, 2, 3]);
+        let (mut homes, problems) = homes(&items, &snapshot(), IpAddr::from([10, 0, 0, 1]), 1);
+        (homes.remove(&9).unwrap(), problems)
+    }
+
+    #[test]
+    fn the_interface_of_the_subnet_is_taken() {
+        let (home, problems) = home("192.168.50.100/24", "");
+        let interface = home.interface.unwrap();
+        assert_eq!(problems, [""; 0]);
+        assert_eq!(home.address, IpAddr::from([192, 168, 50, 100]));
+        assert_eq!((interface.index, interface.route), (3, None));
+        assert_eq!(interface.own, Some(Ipv4Addr::new(192, 168, 50, 1)));
+        assert_eq!(interface.router, Some(Ipv4Addr::new(192, 168, 50, 254)));
+    }
+
+    #[test]
+    fn an_unknown_subnet_goes_to_the_data_path_with_a_route() {
+        let interface = home("172.20.0.9/16", "").0.interface.unwrap();
+        assert_eq!(interface.name, "eth0");
+        assert_eq!(interface.route, Some("172.20.0.0/16".parse().unwrap()));
+        // A single address names no subnet.
+        assert_eq!(home("172.20.0.9", "").0.interface.unwrap().route, None);
+    }
+
+    #[test]
+    fn a_single_address_goes_to_the_interface_on_which_it_arrives() {
+        for (address, name) in [
+            ("203.0.113.7/32", "eth1"),
+            ("192.168.50.7/32", "eth1"),
+            ("10.9.0.7/32", "eth0"),
+        ] {
+            assert_eq!(home(address, "").0.interface.unwrap().name, name, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_routed_ipv6_address_goes_to_the_interface_of_the_ipv6_default_route() {
+        let mut snapshot = snapshot();
+        snapshot.links.push(link(5, "eth3", &["2001:db8:1::1/64"]));
+        snapshot.default_routes_v6 = [5].into();
+        let items = items("2001:db8:2::7/128", "", &[1, 2, 3]);
+        let (homes, _) = homes(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
+        assert_eq!(homes[&9].interface.as_ref().unwrap().name, "eth3");
+    }
+
+    #[test]
+    fn replies_wait_for_the_provider_unless_the_previous_holder_is_dead() {
+        let mut home = home("203.0.113.7/32", "").0;
+        let held = Held {
+            holder: Some(2),
+            since_unix_ms: 0,
+            previous: Some(1),
+            reason: skep_failover::Reason::HandedOver(1),
+        };
+        assert!(!home.awaits_provider(&held, &[].into()));
+        home.unconfirmed = [1, 2].into();
+        assert!(home.awaits_provider(&held, &[].into()));
+        assert!(!home.awaits_provider(&held, &[1].into()));
+        home.unconfirmed = [1].into();
+        assert!(!home.awaits_provider(&held, &[].into()));
+    }
+
+    #[test]
+    fn a_named_interface_wins_and_is_missed() {
+        let interface = home("192.168.50.100/24", "eth2").0.interface.unwrap();
+        assert_eq!((interface.index, interface.own), (4, None));
+        // The way to the subnet leads by eth1; a second route would split it.
+        assert_eq!(interface.route, None);
+        let (missing, problems) = home("192.168.50.100/24", "eth7");
+        assert_eq!(missing.interface, None);
+        assert_eq!(
+            problems,
+            ["this node cannot hold ingress address 192.168.50.100: it has no interface eth7"]
+        );
+    }
+
+    #[test]
+    fn an_ipv6_address_needs_an_interface_with_ipv6() {
+        let (home, problems) = home("2001:db8::100/64", "eth1");
+        assert_eq!(home.interface, None);
+        assert_eq!(
+            problems,
+            ["this node cannot hold ingress address 2001:db8::100: eth1 has no IPv6"]
+        );
+    }
+
+    #[test]
+    fn entries_say_where_the_address_is() {
+        let snapshot = snapshot();
+        let (homes, _) = homes(
+            &items("192.168.50.100/24", "eth7", &[1, 2]),
+            &snapshot,
+            IpAddr::from([10, 0, 0, 1]),
+            2,
+        );
+        assert!(homes[&9].pair);
+        let expected = IngressEntry {
+            address: IpAddr::from([192, 168, 50, 100]),
+            ifindex: 0,
+            dedicated: false,
+        };
+        assert_eq!(entries(&homes), [expected]);
+    }
+}

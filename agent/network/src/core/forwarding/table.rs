@@ -1,0 +1,113 @@
+//! The table of published ports that hosts forward to each other during a migration from Docker Swarm. Every host gets the same table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// The table for all hosts of a move.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Passing {
+    /// The node addresses of all hosts, on both sides. Hosts know each other by their position in this set, so the set must stay the
+    /// same during a move.
+    pub hosts: BTreeSet<Ipv4Addr>,
+    pub ports: Vec<PassedPort>,
+    /// The name of the host on which the user runs `skep migrate`.
+    pub steered_from: String,
+    /// The ids of the services in Skep's swarm, by name. The agents on Docker's managers report a service of such a name with another id.
+    pub in_skep: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Transport::Tcp => "tcp",
+            Transport::Udp => "udp",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PassedPort {
+    pub protocol: Transport,
+    pub number: u16,
+    /// The hosts that pass new connections on. A host that is also in `to` serves the port itself.
+    pub from: BTreeSet<Ipv4Addr>,
+    /// The hosts that serve the port.
+    pub to: BTreeSet<Ipv4Addr>,
+    /// The clients that may connect. An empty list means everybody. The host that passes a connection on checks this list.
+    #[serde(with = "networks")]
+    pub allowed: Vec<IpNet>,
+    /// Whether the task must see the client's address. Such a port is not passed on where the address would be lost.
+    pub needs_address: bool,
+}
+
+impl PassedPort {
+    /// Whether `host` sends new connections to other hosts.
+    pub fn leaves(&self, host: Ipv4Addr) -> bool {
+        self.from.contains(&host) && !self.to.contains(&host) && !self.to.is_empty()
+    }
+}
+
+impl fmt::Display for PassedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol.word())
+    }
+}
+
+impl Passing {
+    /// Checks that the host with the address `own` can use this table.
+    ///
+    /// # Errors
+    /// When `own` or an address of a port is not one of `hosts`, or a host would pass one port on in two ways.
+    pub fn check(&self, own: Ipv4Addr) -> Result<(), String> {
+        let named = self
+            .ports
+            .iter()
+            .flat_map(|port| port.from.iter().chain(&port.to));
+        if let Some(other) = named.chain([&own]).find(|host| !self.hosts.contains(host)) {
+            return Err(format!("{other} is not one of the hosts of the move"));
+        }
+        if let Some(wrong) = self
+            .hosts
+            .iter()
+            .find(|host| host.is_unspecified() || host.is_loopback())
+        {
+            return Err(format!("other hosts cannot reach a host at the address {wrong}"));
+        }
+        let mut seen = BTreeSet::new();
+        let mut leaving = self.ports.iter().filter(|port| port.leaves(own));
+        match leaving.find(|port| !seen.insert((port.protocol, port.number))) {
+            Some(port) => Err(format!("{own} would pass port {port} on to two services")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Writes networks as text, such as `10.0.0.0/8`.
+mod networks {
+    use ipnet::IpNet;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(networks: &[IpNet], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(networks.iter().map(ToString::to_string))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+        let texts = Vec::<String>::deserialize(deserializer)?;
+        texts
+            .iter()
+            .map(|text| text.parse().map_err(D::Error::custom))
+            .collect()
+    }
+}

@@ -1,0 +1,128 @@
+//! Chooses the address at which this node reaches another node: the advertised one, or the local one of a node behind NAT.
+//!
+//! The choice depends only on the swarm's state, so both ends agree and a restart does not change it. Equal subnets prove nothing,
+//! because unrelated cloud networks have the same default subnets.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::Ipv4Net;
+use skep_ebpf_loader::Tables;
+use skep_model::{Items, PeerItem, ip_of};
+
+/// Shared address space (RFC 6598), which Tailscale uses, and the benchmarking range (RFC 2544).
+const NOT_ROUTED: [Ipv4Net; 2] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10),
+    Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
+];
+
+pub fn is_public(address: IpAddr) -> bool {
+    let address = match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(address) => {
+            return !(address.is_unique_local() || address.is_loopback() || address.is_unicast_link_local());
+        }
+    };
+    !(address.is_private()
+        || address.is_loopback()
+        || address.is_link_local()
+        || NOT_ROUTED.iter().any(|range| range.contains(&address)))
+}
+
+pub fn advertises_public(peer: &PeerItem) -> bool {
+    ip_of(&peer.underlay).is_some_and(is_public)
+}
+
+fn own(items: &Items) -> Option<&PeerItem> {
+    items.peers.get(&items.swarm.as_ref()?.self_node_id)
+}
+
+/// The address that `from` uses for `to`. Packets of `to` arrive at `from` with this source.
+pub fn between(from: &PeerItem, to: &PeerItem) -> Option<IpAddr> {
+    let Some(local) = &to.local_address else {
+        return ip_of(&to.underlay);
+    };
+    let same_site = from.site == to.site && to.site.as_ref().is_some_and(|site| !site.is_empty());
+    // Packets to a private address do not pass the router that translates to a public address.
+    let bypasses_nat = from.local_address.is_none() && !advertises_public(from) && advertises_public(to);
+    if same_site || bypasses_nat {
+        Some(local.ip())
+    } else {
+        ip_of(&to.underlay)
+    }
+}
+
+/// The address that this node uses for `peer`.
+pub fn address(items: &Items, peer: &PeerItem) -> Option<IpAddr> {
+    own(items).map_or_else(|| ip_of(&peer.underlay), |own| between(own, peer))
+}
+
+/// This node's advertised address, if that is translated to `local`.
+pub fn translated_address(items: &Items, local: IpAddr) -> Option<IpAddr> {
+    let own = own(items).filter(|own| own.local_address.is_some())?;
+    ip_of(&own.underlay).filter(|advertised| *advertised != local)
+}
+
+/// Makes the data plane send from `local`, and recognize the advertised addresses that `tables.nodes` lacks.
+pub fn add_nat_addresses(tables: &mut Tables, items: &Items, self_index: u32, local: IpAddr) {
+    if let Some(own) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
+        own.underlay = local;
+    }
+    tables.other_addresses.extend(translated_address(items, local));
+    let translated = items
+        .peers
+        .values()
+        .filter(|peer| peer.local_address.is_some() && peer.index != self_index);
+    tables.node_aliases = translated
+        .filter_map(|peer| Some((ip_of(&peer.underlay)?, peer.index)))
+        .collect();
+}
+
+/// The indexes of the nodes whose path to this node has a public address at either end.
+pub fn public_peers(items: &Items) -> Vec<u32> {
+    let Some(own) = own(items) else { return Vec::new() };
+    let others = items.peers.values().filter(|peer| peer.index != own.index);
+    let public = others.filter(|peer| {
+        [between(own, peer), between(peer, own)]
+            .into_iter()
+            .flatten()
+            .any(is_public)
+    });
+    public.map(|peer| peer.index).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses `ADVERTISED [LOCAL [SITE]]`.
+    fn peer(text: &str) -> PeerItem {
+        let mut words = text.split(' ');
+        PeerItem {
+            underlay: words.next().unwrap().to_string(),
+            local_address: words.next().map(|word| word.parse().unwrap()),
+            site: words.next().map(String::from),
+            ..PeerItem::default()
+        }
+    }
+
+    #[test]
+    fn local_addresses_are_used_only_inside_one_network() {
+        for (from, to, expected) in [
+            ("203.0.113.1 10.0.0.1", "203.0.113.2 10.0.0.2", "203.0.113.2"),
+            ("203.0.113.1 10.0.0.1 a", "203.0.113.2 10.0.0.2 b", "203.0.113.2"),
+            ("203.0.113.1 10.0.0.1 a", "203.0.113.2 10.0.0.2 a", "10.0.0.2"),
+            ("203.0.113.1", "203.0.113.2 10.0.0.2", "203.0.113.2"),
+            ("10.0.0.1", "203.0.113.2 10.0.0.2", "10.0.0.2"),
+            ("172.16.0.1", "172.16.0.2 10.0.0.2", "172.16.0.2"),
+        ] {
+            assert_eq!(between(&peer(from), &peer(to)), ip_of(expected), "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn vpn_addresses_are_not_public() {
+        for address in ["100.100.1.1", "10.8.0.1", "127.0.0.1"] {
+            assert!(!advertises_public(&peer(address)), "{address}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode, unless tied to one ingress address.
+//! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has bound.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use skep_ebpf_loader::Protocol;
+use skep_model::{Items, Protocol as ModelProtocol, PublishMode};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Port {
+    pub protocol: Protocol,
+    pub number: u16,
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, protocol_name(self.protocol))
+    }
+}
+
+/// The protocol's name as nftables and Docker write it.
+pub const fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+    }
+}
+
+/// Converts a stored protocol number. Returns `None` if the data plane does not support that protocol.
+pub fn protocol_of(number: i32) -> Option<Protocol> {
+    match ModelProtocol::try_from(number) {
+        Ok(ModelProtocol::Tcp) => Some(Protocol::Tcp),
+        Ok(ModelProtocol::Udp) => Some(Protocol::Udp),
+        Ok(ModelProtocol::Sctp) | Err(_) => None,
+    }
+}
+
+/// The ports on which every node answers at its own addresses. Ports that are tied to an ingress address are left out.
+pub fn published_ports(items: &Items) -> BTreeSet<Port> {
+    let services = items.published.values();
+    let ports = services
+        .filter(|service| service.ingress_address.is_none())
+        .flat_map(|service| &service.ports)
+        .filter(|port| port.publish_mode == PublishMode::Ingress as i32);
+    ports
+        .filter_map(|port| {
+            let number = u16::try_from(port.published_port)
+                .ok()
+                .filter(|&number| number != 0)?;
+            Some(Port {
+                protocol: protocol_of(port.protocol)?,
+                number,
+            })
+        })
+        .collect()
+}
+
+/// Joins consecutive port numbers into ranges such as `5000-5099`, for nft and for messages.
+pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
+    let numbers: BTreeSet<u16> = numbers.into_iter().collect();
+    let numbers: Vec<u16> = numbers.into_iter().collect();
+    let text = |run: &[u16]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        single => single.iter().map(ToString::to_string).collect(),
+    };
+    numbers.chunk_by(|one, next| one + 1 == *next).map(text).collect()
+}
+
+/// Groups failed ports by cause, so that even thousands of ports need only one short message for each cause.
+pub fn by_cause<C: Ord>(ports: impl IntoIterator<Item = (u16, C)>) -> impl Iterator<Item = (String, C)> {
+    const NAMED: usize = 10;
+    let mut causes: BTreeMap<C, Vec<u16>> = BTreeMap::new();
+    for (number, cause) in ports {
+        causes.entry(cause).or_default().push(number);
+    }
+    causes.into_iter().map(|(cause, numbers)| {
+        let mut ranges = ranges(numbers);
+        if ranges.len() > NAMED {
+            ranges.truncate(NAMED);
+            ranges.push("...".to_string());
+        }
+        (ranges.join(","), cause)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_ports_make_few_words() {
+        let ports = (50_000..=u16::MAX)
+            .chain([80, 80, 443])
+            .map(|port| (port, "busy"));
+        let scattered = (1..1000).map(|port| (2 * port, "full"));
+        let texts: Vec<_> = by_cause(ports.chain(scattered)).collect();
+        assert_eq!(texts[0], ("80,443,50000-65535".to_string(), "busy"));
+        assert_eq!(texts[1], ("2,4,6,8,10,12,14,16,18,20,...".to_string(), "full"));
+    }
+}

@@ -1,0 +1,15 @@
+//! The managers send the keys that sign probes. This file reads them from the received state. `swarm/src/core/probe_key.rs` decides
+//! when to replace a key.
+
+use skep_failover::Keys;
+use skep_model::Items;
+
+/// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on received probes.
+pub fn probe_keys(items: &Items) -> Keys {
+    let Some(swarm) = &items.swarm else {
+        return Keys::default();
+    };
+    let keys = [&swarm.probe_key, &swarm.other_probe_key];
+    // An absent key is empty, so the conversion fails and the key is skipped.
+    Keys::new(keys.into_iter().filter_map(|key| key.as_slice().try_into().ok()))
+}

@@ -1,0 +1,277 @@
+//! Tests of the driver's records.
+
+use skep_model::{AttachmentItem, NetworkItem, TaskItem};
+
+use super::*;
+
+const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
+
+fn create_network(id: &str, vni: &str, internal: bool) -> driver_protocol::CreateNetwork {
+    serde_json::from_value(serde_json::json!({
+        "NetworkID": id,
+        "Options": {
+            "com.docker.network.generic": { TWIN_NETWORK: format!("swarm-{id}"), TWIN_VNI: vni },
+            "com.docker.network.internal": internal,
+        },
+        "IPv4Data": [{ "Pool": "10.0.1.0/24", "Gateway": "10.0.1.1/24" }],
+    }))
+    .unwrap()
+}
+
+fn create_endpoint(network: &str, endpoint: &str, address: &str) -> driver_protocol::CreateEndpoint {
+    driver_protocol::CreateEndpoint {
+        options: None,
+        network_id: network.to_string(),
+        endpoint_id: endpoint.to_string(),
+        interface: Some(driver_protocol::Interface {
+            address: address.to_string(),
+            ..Default::default()
+        }),
+    }
+}
+
+fn join(network: &str, endpoint: &str, sandbox: &str) -> driver_protocol::Join {
+    driver_protocol::Join {
+        network_id: network.to_string(),
+        endpoint_id: endpoint.to_string(),
+        sandbox_key: sandbox.to_string(),
+    }
+}
+
+/// Returns a task that has one address on each of two networks, and an attachment for a standalone container.
+fn items() -> Items {
+    let on = |network: &str, address: &str| NetworkAttachment {
+        network_id: network.to_string(),
+        addresses: vec![address.parse().unwrap()],
+        aliases: Vec::new(),
+    };
+    let task = TaskItem {
+        id: "t1".to_string(),
+        networks: vec![on("swarm-n1", "10.0.1.3/24"), on("swarm-n2", "10.0.1.4/24")],
+        ..Default::default()
+    };
+    let attachment = AttachmentItem {
+        id: "a1".to_string(),
+        network: on("swarm-n1", "10.0.1.9/24"),
+        container_id: String::new(),
+        ..Default::default()
+    };
+    Items::from_iter([Items::of(task), Items::of(attachment)])
+}
+
+fn records() -> DriverRecords {
+    let mut records = DriverRecords::default();
+    records
+        .create_network(&create_network("n1", "4097", false))
+        .unwrap();
+    records
+        .create_network(&create_network("n2", "4098", true))
+        .unwrap();
+    records
+}
+
+#[test]
+fn only_twins_become_networks() {
+    let mut request = create_network("n1", "4097", false);
+    request.options = None;
+    assert_eq!(
+        DriverRecords::default().create_network(&request),
+        Err(Refusal::NotATwin)
+    );
+    let refused = DriverRecords::default().create_network(&create_network("n1", "x", false));
+    assert!(matches!(refused, Err(Refusal::BadOption { what: "VNI", .. })));
+}
+
+#[test]
+fn only_assigned_addresses_become_endpoints() {
+    let mut records = records();
+    let created = records
+        .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
+        .unwrap();
+    assert_eq!(created.interface.mac_address, "02:42:0a:00:01:03");
+    assert_eq!(created.interface.address, "");
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e2", "10.0.1.9/24"))
+        .unwrap();
+    for (network, address) in [("n1", "10.0.1.77/24"), ("n2", "10.0.1.3/24"), ("n1", "")] {
+        let refused = records.create_endpoint(&items(), &create_endpoint(network, "e3", address));
+        assert!(
+            matches!(refused, Err(Refusal::NotAssigned { .. })),
+            "{network} {address}: {refused:?}"
+        );
+    }
+    let refused = records.create_endpoint(&items(), &create_endpoint("n9", "e3", "10.0.1.3/24"));
+    assert_eq!(refused, Err(Refusal::UnknownNetwork("n9".to_string())));
+}
+
+#[test]
+fn an_address_in_use_is_refused_and_a_left_one_given_again() {
+    let mut records = records();
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
+        .unwrap();
+    records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
+    records.plugged("e1", 7);
+    let again = create_endpoint("n1", "e2", "10.0.1.3/24");
+    assert!(matches!(
+        records.create_endpoint(&items(), &again),
+        Err(Refusal::InUse { .. })
+    ));
+    assert!(records.prune(|_, index| index != 7));
+    records.create_endpoint(&items(), &again).unwrap();
+    assert!(!records.endpoints.contains_key("e1"));
+}
+
+#[test]
+fn endpoints_of_a_container_share_its_number_and_lead_to_the_resolver() {
+    let mut records = records();
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
+        .unwrap();
+    records
+        .create_endpoint(&items(), &create_endpoint("n2", "e2", "10.0.1.4/24"))
+        .unwrap();
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e3", "10.0.1.9/24"))
+        .unwrap();
+    let first = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
+    let second = records.join(&join("n2", "e2", "/s1"), RESOLVER).unwrap();
+    records.join(&join("n1", "e3", "/s2"), RESOLVER).unwrap();
+    let route = |plan: &JoinPlan| plan.answer.static_routes[0].destination.clone();
+    // The two routes to the resolver differ, so one remains when the container leaves either network.
+    assert_eq!(
+        (&*route(&first), &*route(&second)),
+        ("169.254.1.53/32", "169.254.1.52/31")
+    );
+    assert_eq!(first.answer.gateway, "10.0.1.1");
+    assert!(second.answer.gateway.is_empty() && second.answer.disable_gateway_service);
+    assert!(records.locals().is_empty(), "no veth yet");
+    for (index, id) in ["e1", "e2", "e3"].into_iter().enumerate() {
+        records.plugged(id, 10 + index as u32);
+    }
+    let locals = records.locals();
+    assert_eq!(locals["e1"].container, locals["e2"].container);
+    assert_ne!(locals["e1"].container, locals["e3"].container);
+    assert_eq!((locals["e2"].vni, locals["e2"].ifindex), (4098, 11));
+}
+
+#[test]
+fn subnets_of_a_network_are_neighbours() {
+    let mut request = create_network("n1", "4097", false);
+    let pool = |subnet: &str| driver_protocol::IpamData {
+        pool: subnet.to_string(),
+        gateway: String::new(),
+    };
+    let pools = request.ipv4_data.get_or_insert_default();
+    pools.extend([pool("10.0.7.0/24"), pool("10.0.8.0/24")]);
+    let mut records = DriverRecords::default();
+    records.create_network(&request).unwrap();
+    let task = TaskItem {
+        networks: vec![NetworkAttachment {
+            network_id: "swarm-n1".to_string(),
+            addresses: vec!["10.0.7.3/24".parse().unwrap()],
+            aliases: Vec::new(),
+        }],
+        ..Default::default()
+    };
+    let items = Items::of(task);
+    records
+        .create_endpoint(&items, &create_endpoint("n1", "e1", "10.0.7.3/24"))
+        .unwrap();
+    let answer = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap().answer;
+    let routes: Vec<&str> = answer.static_routes.iter().map(|r| &*r.destination).collect();
+    assert_eq!(routes, ["10.0.1.0/24", "10.0.8.0/24", "169.254.1.53/32"]);
+    assert_eq!(answer.gateway, "10.0.1.1");
+}
+
+#[test]
+fn each_ipv6_endpoint_gets_a_default_route() {
+    let mut records = DriverRecords::default();
+    let mut items = Items::default();
+    for (id, ingress) in [("n1", false), ("n2", true)] {
+        let mut request = create_network(id, "4097", false);
+        request.ipv6_data = Some(vec![driver_protocol::IpamData {
+            pool: "fd00:1::/64".to_string(),
+            gateway: "fd00:1::1/64".to_string(),
+        }]);
+        records.create_network(&request).unwrap();
+        items.put(NetworkItem {
+            network_id: format!("swarm-{id}"),
+            ingress,
+            ..Default::default()
+        });
+        items.put(TaskItem {
+            id: id.to_string(),
+            networks: vec![NetworkAttachment {
+                network_id: format!("swarm-{id}"),
+                addresses: ["10.0.1.3/24", "fd00:1::3/64"]
+                    .map(|text| text.parse().unwrap())
+                    .into(),
+                aliases: Vec::new(),
+            }],
+            ..Default::default()
+        });
+    }
+    let mut routes = Vec::new();
+    for id in ["n1", "n2"] {
+        let mut request = create_endpoint(id, id, "10.0.1.3/24");
+        let interface = request.interface.get_or_insert_default();
+        interface.address_ipv6 = "fd00:1::4/64".to_string();
+        let refused = records.create_endpoint(&items, &request);
+        assert!(matches!(refused, Err(Refusal::NotAssigned { .. })), "{refused:?}");
+        let interface = request.interface.get_or_insert_default();
+        interface.address_ipv6 = "fd00:1::3/64".to_string();
+        records.create_endpoint(&items, &request).unwrap();
+        let plan = records.join(&join(id, id, "/s1"), RESOLVER).unwrap();
+        assert!(plan.has_v6);
+        records.plugged(id, 7);
+        assert_eq!(records.locals()[id].addresses().count(), 2);
+        let found = plan.answer.static_routes.into_iter();
+        routes.extend(found.map(|route| (id, route.destination, route.next_hop)));
+    }
+    let route = |id, destination: &str, next_hop: &str| (id, destination.to_string(), next_hop.to_string());
+    assert_eq!(
+        routes,
+        [
+            route("n1", "169.254.1.53/32", ""),
+            route("n1", "100::736b:6570:a00:103/128", "fd00:1::1"),
+            route("n2", "169.254.1.52/31", ""),
+            route("n2", "100::736b:6570:a00:103/128", "fd00:1::1")
+        ]
+    );
+}
+
+#[test]
+fn names_of_interfaces_fit() {
+    let mut records = records();
+    let id = "f".repeat(64);
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", &id, "10.0.1.3/24"))
+        .unwrap();
+    let plan = records.join(&join("n1", &id, "/s1"), RESOLVER).unwrap();
+    // An interface name has at most 15 bytes, because IFNAMSIZ (16) includes the NUL.
+    assert!(plan.host_name.len() < 16 && plan.container_name.len() < 16);
+    assert_ne!(plan.host_name, plan.container_name);
+}
+
+#[test]
+fn what_is_left_or_deleted_is_forgotten() {
+    let mut records = records();
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
+        .unwrap();
+    let plan = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
+    records.plugged("e1", 7);
+    assert!(records.is_joined("/s1"));
+    let left = records.leave("e1").unwrap();
+    assert_eq!(
+        (left.host_name, left.sandbox_key.as_str()),
+        (plan.host_name, "/s1")
+    );
+    assert!(!records.is_joined("/s1"));
+    assert_eq!(records.leave("e1"), None);
+    assert!(records.locals().is_empty());
+    assert_eq!(records.delete_endpoint("e1"), None);
+    records.delete_network("n1");
+    assert_eq!(records.twin_ids().into_keys().collect::<Vec<_>>(), ["n2"]);
+}

@@ -1,0 +1,77 @@
+//! Lists the endpoints that route for other networks (`skep.network.sources`). The managers check the label when it is set, but a subnet
+//! or a node may be added inside such a network later. That network is then left out, so that the router cannot pose as its addresses.
+
+use ipnet::IpNet;
+use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};
+use skep_model::{Items, ip_of, v4};
+use skep_orchestrator::network::sources::{LABEL, MAX_NETWORKS, overlaps};
+
+const _: () = assert!(MAX_NETWORKS <= MAX_ROUTED_NETWORKS);
+
+pub fn entries(items: &Items, problems: &mut Vec<String>) -> Vec<RouterEntry> {
+    let mut entries = Vec::new();
+    for endpoint in items
+        .endpoints
+        .values()
+        .filter(|endpoint| !endpoint.sources.is_empty())
+    {
+        let (Some(network), Some(address)) =
+            (items.networks.get(&endpoint.network_id), v4(&endpoint.addresses))
+        else {
+            continue;
+        };
+        let mut networks = Vec::new();
+        for source in endpoint.sources.iter().map(|source| source.net()) {
+            if let Some(used) = used_by_swarm(items).find(|used| overlaps(source, *used)) {
+                let name = endpoint.names.first().unwrap_or(&endpoint.id);
+                problems.push(format!("container {name} cannot route for {source} (label {LABEL}), because the swarm uses {used}"));
+            } else if let IpNet::V4(source) = source {
+                networks.push(source);
+            }
+        }
+        entries.push(RouterEntry {
+            vni: network.vni,
+            address,
+            networks,
+        });
+    }
+    entries
+}
+
+fn used_by_swarm(items: &Items) -> impl Iterator<Item = IpNet> {
+    let subnets = items.networks.values().flat_map(|network| &network.ipam);
+    let nodes = items.peers.values().filter_map(|peer| ip_of(&peer.underlay));
+    let ingress = items.ingress_addresses.values().map(|item| item.address.ip());
+    subnets
+        .filter_map(|ipam| ipam.subnet.parse().ok())
+        .chain(nodes.chain(ingress).map(IpNet::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{EndpointItem, NetworkItem, PeerItem};
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_joins_inside_a_routed_network_closes_it() {
+        let mut items = Items::of(NetworkItem::default());
+        items.put(EndpointItem {
+            addresses: vec!["10.0.1.5/24".parse().unwrap()],
+            sources: ["10.8.0.0/24", "10.9.0.0/24"]
+                .map(|text| text.parse().unwrap())
+                .into(),
+            ..Default::default()
+        });
+        items.put(PeerItem {
+            underlay: "10.9.0.7".into(),
+            ..Default::default()
+        });
+        let mut problems = Vec::new();
+        assert_eq!(
+            entries(&items, &mut problems)[0].networks,
+            ["10.8.0.0/24".parse().unwrap()]
+        );
+        assert!(problems[0].contains("10.9.0.7"));
+    }
+}

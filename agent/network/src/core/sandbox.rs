@@ -1,0 +1,57 @@
+//! The nftables rules inside a container's network namespace. They redirect DNS queries from Docker's resolver to the node's DNS, and
+//! exempt connections from connection tracking. `network/io/sandbox.rs` and `reconciler/work.rs` apply the rules.
+
+use std::net::SocketAddrV4;
+
+use skep_dns::INSIDE_MARK;
+
+use crate::core::dns_records::DOCKER_RESOLVER;
+
+/// Where the node's DNS listens inside each container. Port 53 stays free for a container's own DNS server. The port is above
+/// `net.ipv4.ip_local_port_range`, and it is fixed so that tracked flows stay valid when the agent restarts.
+pub const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(DOCKER_RESOLVER, 61053);
+
+/// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`]. Docker's resolver does not know the swarm's
+/// names. The node's DNS can still query Docker's resolver, because the rules skip its marked packets.
+pub fn names_table() -> String {
+    let ask = |protocol: &str| {
+        format!(
+            "ip daddr {DOCKER_RESOLVER} meta mark != {INSIDE_MARK:#x} {protocol} dport 53 dnat to {LISTEN_ADDRESS}"
+        )
+    };
+    format!(
+        "{}table ip skep_names {{
+\tchain skep_ask {{
+\t\t# Before Docker's own rules.
+\t\ttype nat hook output priority -110; policy accept;
+\t\t{}
+\t\t{}
+\t}}
+}}
+",
+        no_names_table(),
+        ask("udp"),
+        ask("tcp"),
+    )
+}
+
+/// The script that removes the redirection, so that Docker's resolver answers again.
+pub fn no_names_table() -> &'static str {
+    "table ip skep_names\ndelete table ip skep_names\n"
+}
+
+/// The script that turns off connection tracking in a container. Tracking is one of the costliest steps on a packet's path, and a full
+/// table (nf_conntrack_max) would end connections. The loopback stays tracked, because DNS queries need NAT there.
+pub const UNTRACKED: &str = "table inet skep
+delete table inet skep
+table inet skep {
+\tchain skep_in {
+\t\ttype filter hook prerouting priority raw; policy accept;
+\t\tiifname != \"lo\" notrack
+\t}
+\tchain skep_out {
+\t\ttype filter hook output priority raw; policy accept;
+\t\toifname != \"lo\" notrack
+\t}
+}
+";

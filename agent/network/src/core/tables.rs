@@ -1,0 +1,431 @@
+//! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into account. Ended and
+//! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
+//!
+//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is
+//! not draining, and is on a live node. If a service has no backend of this kind, it uses its tasks on silent nodes. A node is silent
+//! if its agent is down but its kernel still answers. A backend on this node always has a connected endpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use ring::digest;
+use skep_ebpf_loader::{
+    EndpointEntry, LocalEndpoint, NetworkEntry, NodeEntry, PublishedEntry, PublishedTask, ServiceEntry,
+    Tables, UplinkEntry, published,
+};
+use skep_model::{
+    Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
+    PublishedItem, ip_of, v4, v6,
+};
+use skep_orchestrator::network::ingress_ipv6;
+
+use crate::core::fixed::RESOLVER;
+use crate::core::floating_ips::{self, Homes};
+use crate::core::links::network_mtu;
+use crate::core::ports::{Port, protocol_of};
+use crate::core::records::Local;
+use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
+use crate::core::{limits, paths, routers};
+
+#[derive(Debug, Clone, Copy)]
+pub struct Inputs<'a> {
+    pub items: &'a Items,
+    /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as alive.
+    pub alive: &'a BTreeMap<u32, bool>,
+    /// Nodes whose agent does not answer the probes, but whose kernel still answers.
+    pub silent: &'a BTreeSet<u32>,
+    /// The connected container endpoints on this node, by the Engine's endpoint id.
+    pub locals: &'a BTreeMap<String, Local>,
+    pub uplinks: &'a [UplinkEntry],
+    /// Ports that another process on this node has bound. The data plane does not answer on these ports.
+    pub held: &'a BTreeSet<Port>,
+    /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
+    pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
+    /// For each ingress address, this node's interface for that address.
+    pub homes: &'a Homes,
+    /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
+    pub ways: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
+    pub self_index: u32,
+    /// The size in bytes of the largest IP packet that a container may send.
+    pub mtu: u32,
+}
+
+impl Inputs<'_> {
+    fn is_alive(&self, node: u32) -> bool {
+        node == self.self_index || self.alive.get(&node).copied().unwrap_or(true)
+    }
+
+    fn is_withdrawn(&self, node: u32, task_id: &str) -> bool {
+        let theirs = self.withdrawn.get(&node);
+        theirs.is_some_and(|theirs| theirs.contains(&task_hash(task_id)))
+    }
+
+    /// Whether the endpoint can currently accept connections, as far as this node knows.
+    fn is_reachable(&self, endpoint: &EndpointItem) -> bool {
+        if self.is_withdrawn(endpoint.node_index, &endpoint.id) {
+            return false;
+        }
+        if endpoint.node_index != self.self_index {
+            return self.is_alive(endpoint.node_index);
+        }
+        let address = v4(&endpoint.addresses);
+        self.locals
+            .values()
+            .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
+    }
+
+    /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable endpoints qualify. If a
+    /// service has no reachable endpoint on a network, it falls back on nodes whose agent is down.
+    fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
+        let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
+        // `served` lists the services that have a reachable endpoint. It is filled only while some node's agent is down.
+        let endpoints = self.items.endpoints.values();
+        let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
+        let served: BTreeSet<(&str, &str)> = first
+            .filter(|endpoint| !endpoint.service_id.is_empty())
+            .map(|endpoint| (endpoint.network_id.as_str(), endpoint.service_id.as_str()))
+            .collect();
+        move |endpoint| {
+            let is_second = self.silent.contains(&endpoint.node_index)
+                && !endpoint.draining
+                && !self.is_withdrawn(endpoint.node_index, &endpoint.id)
+                && !served.contains(&(endpoint.network_id.as_str(), endpoint.service_id.as_str()));
+            is_second || is_first(endpoint)
+        }
+    }
+}
+
+/// The data plane's tables, and a message for each network or port that had to be left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Built {
+    pub tables: Tables,
+    pub problems: Vec<String>,
+}
+
+pub fn build(inputs: &Inputs<'_>) -> Built {
+    let mut built = Built::default();
+    let networks = networks(inputs.items);
+    for network in networks.values() {
+        match network_entries(network, inputs.mtu) {
+            Ok(entries) => built.tables.networks.extend(entries),
+            Err(problem) => built.problems.push(problem),
+        }
+    }
+    let derived = derived_ingress_entry(inputs, &built.tables.networks);
+    built.tables.networks.extend(derived);
+    built.tables.mesh_encrypted = is_mesh_encrypted(inputs.items);
+    built.tables.metrics_port = metrics_port(inputs.items);
+    built.tables.uplinks = inputs.uplinks.to_vec();
+    built.tables.ingress = floating_ips::entries(inputs.homes);
+    built.tables.nodes = node_entries(inputs);
+    built.tables.endpoints = endpoint_entries(inputs, &networks);
+    built.tables.routers = routers::entries(inputs.items, &mut built.problems);
+    built.tables.services = service_entries(inputs, &networks);
+    for published in inputs.items.published.values() {
+        publish(inputs, published, &mut built);
+    }
+    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
+    let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
+    for entry in limits::host_entries(inputs.items, &built.tables.ingress) {
+        // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
+        if in_mesh.contains(&key(&entry)) {
+            continue;
+        }
+        if entry.ingress_address.is_none_or(|address| address.is_ipv6()) {
+            built.tables.published_v6.push(entry.clone());
+        }
+        built.tables.published.push(entry);
+    }
+    built
+}
+
+/// Returns a copy of the items for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
+pub fn visible(inputs: &Inputs<'_>) -> Items {
+    let mut items = inputs.items.clone();
+    let is_chosen = inputs.chooser();
+    for endpoint in items.endpoints.values_mut() {
+        // This node knows before the managers whether its own standalone containers run.
+        if inputs.items.attachments.contains_key(&endpoint.id) {
+            endpoint.draining = false;
+        }
+        endpoint.draining = !is_chosen(endpoint);
+        endpoint.resolves_early = endpoint.resolves_early && inputs.is_reachable(endpoint);
+    }
+    for on_host in items
+        .exposed
+        .values_mut()
+        .filter_map(|service| service.on_host.as_mut())
+    {
+        let tasks = &mut on_host.tasks;
+        tasks.retain(|task| {
+            inputs.is_alive(task.node_index) && !inputs.is_withdrawn(task.node_index, &task.task_id)
+        });
+    }
+    items
+}
+
+/// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all versions must compute the same
+/// hash, because it decides which task gets a connection to a published port.
+pub fn task_hash(task_id: &str) -> u64 {
+    let digest = digest::digest(&digest::SHA256, task_id.as_bytes());
+    digest
+        .as_ref()
+        .iter()
+        .take(8)
+        .fold(0, |hash, &byte| (hash << 8) | u64::from(byte))
+}
+
+/// The overlay networks by id. The data plane does not handle other networks.
+pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
+    let networks = items.networks.values().filter(|network| !network.is_node_local());
+    networks
+        .map(|network| (network.network_id.as_str(), network))
+        .collect()
+}
+
+/// Returns one data plane entry for each address family of the network.
+fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>, String> {
+    let (v6, v4): (Vec<&IpamConfig>, _) = network.ipam.iter().partition(|ipam| ipam.is_ipv6());
+    if v4.is_empty() {
+        return Err(format!("network {} has no subnet", network.name));
+    }
+    let families = [v4, v6].into_iter().filter(|subnets| !subnets.is_empty());
+    families
+        .map(|subnets| network_entry(network, &subnets, mtu))
+        .collect()
+}
+
+/// Returns the IPv6 entry for an ingress network without an IPv6 subnet, if a local container has a derived address there.
+fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Option<NetworkEntry> {
+    let mut locals = inputs.locals.values();
+    let local = locals.find(|local| local.address_v6 == Some(ingress_ipv6::derive(local.address)))?;
+    let ipv4 = entries
+        .iter()
+        .find(|entry| entry.ingress && entry.vni == local.vni)?;
+    Some(NetworkEntry {
+        subnet: ingress_ipv6::SUBNET.into(),
+        more_subnets: false,
+        gateway: ingress_ipv6::GATEWAY.into(),
+        ..*ipv4
+    })
+}
+
+/// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's gateway.
+fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Result<NetworkEntry, String> {
+    let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
+    let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
+    let subnet = ipam.subnet.parse().map_err(|_| invalid("subnet", &ipam.subnet))?;
+    let gateway = ip_of(&ipam.gateway).ok_or_else(|| invalid("gateway", &ipam.gateway))?;
+    Ok(NetworkEntry {
+        vni: network.vni,
+        subnet,
+        more_subnets: subnets.len() > 1,
+        gateway,
+        mtu: network_mtu(
+            mtu_of(network, mtu),
+            network.options.get(MTU_OPTION).map(String::as_str),
+        ),
+        internal: network.internal,
+        ingress: network.ingress,
+        encrypted: network.encrypted,
+    })
+}
+
+/// Returns the MTU of containers on this network, given the `mtu` of unencrypted networks.
+pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
+    if network.encrypted {
+        encrypted_mtu(mtu)
+    } else {
+        mtu
+    }
+}
+
+fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
+    let entries = inputs.items.peers.values().filter_map(|peer| {
+        // The two nodes' links may have different MTUs, and the smaller one counts.
+        let mtu = match peer.mtu {
+            0 => inputs.mtu,
+            theirs => inputs.mtu.min(theirs),
+        };
+        Some(NodeEntry {
+            index: peer.index,
+            underlay: paths::address(inputs.items, peer)?,
+            mtu,
+            encrypted_mtu: encrypted_mtu(mtu),
+            tunnel: inputs.ways.get(&peer.index).cloned().unwrap_or_default(),
+        })
+    });
+    entries.collect()
+}
+
+fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<EndpointEntry> {
+    // Local endpoints come from the driver, not from the managers. A task's network must work before the task's process starts, and
+    // before any manager knows that the task runs.
+    let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
+    for local in inputs.locals.values() {
+        let plugged = LocalEndpoint {
+            ifindex: local.ifindex,
+            container: local.container,
+        };
+        for address in local.addresses() {
+            let entry = EndpointEntry {
+                vni: local.vni,
+                address,
+                node: inputs.self_index,
+                local: Some(plugged),
+            };
+            entries.insert((local.vni, address), entry);
+        }
+    }
+    let elsewhere = inputs.items.endpoints.values();
+    for endpoint in elsewhere.filter(|endpoint| endpoint.node_index != inputs.self_index) {
+        let Some(network) = networks.get(endpoint.network_id.as_str()) else {
+            continue;
+        };
+        for address in endpoint.addresses.iter().map(|address| address.ip()) {
+            entries.entry((network.vni, address)).or_insert(EndpointEntry {
+                vni: network.vni,
+                address,
+                node: endpoint.node_index,
+                local: None,
+            });
+        }
+    }
+    entries.into_values().collect()
+}
+
+fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<ServiceEntry> {
+    let mut entries = Vec::new();
+    let all = backends(inputs);
+    for service in inputs.items.services.values() {
+        let Some(network) = networks.get(service.network_id.as_str()) else {
+            continue;
+        };
+        let key = (service.service_id.as_str(), service.network_id.as_str());
+        let backends = all.get(&key).map_or(&[][..], Vec::as_slice);
+        entries.extend(service.vips.iter().map(|vip| {
+            ServiceEntry {
+                vni: network.vni,
+                vip: vip.ip(),
+                backends: backends
+                    .iter()
+                    .copied()
+                    .filter(|own| own.is_ipv4() == vip.ip().is_ipv4())
+                    .collect(),
+            }
+        }));
+    }
+    entries
+}
+
+/// The addresses of the tasks that can be reached, by the ids of their service and network.
+fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
+    let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+    let (endpoints, is_chosen) = (inputs.items.endpoints.values(), inputs.chooser());
+    for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
+        let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
+        let addresses = endpoint.addresses.iter().map(|address| address.ip());
+        backends.entry(key).or_default().extend(addresses);
+    }
+    backends
+}
+
+/// Adds the ports of one service. All these ports share one list of tasks and one list of allowed clients.
+fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
+    let name = &published.service_name;
+    let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
+        let problem = format!("service {name}: 2^{} rows are too many", published.rows.rows_log2);
+        built.problems.push(problem);
+        return;
+    };
+    let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
+    // A port that is tied to an IPv6 address needs its IPv4 entry too, because the node's own processes connect by IPv4.
+    let tasks_v6 = published
+        .has_ipv6
+        .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
+    let allowed = limits::networks(&published.allowed);
+    let ports = published.ports.iter();
+    for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
+        let (port, target_port) = match numbers(port) {
+            Ok(numbers) => numbers,
+            Err(problem) => {
+                built.problems.push(format!("service {name}: {problem}"));
+                continue;
+            }
+        };
+        if published.ingress_address.is_none() && inputs.held.contains(&port) {
+            continue;
+        }
+        let entry = |tasks: &Arc<[PublishedTask]>| PublishedEntry {
+            protocol: port.protocol,
+            published_port: port.number,
+            target_port,
+            seed: published.rows.seed,
+            rows_log2,
+            algorithm: published.rows.algorithm,
+            ingress_vni: published.ingress_vni,
+            flags: flags(published),
+            ingress_address: published.ingress_address.map(|address| address.ip()),
+            allowed: allowed.clone(),
+            tasks: tasks.clone(),
+        };
+        built.tables.published.push(entry(&tasks_v4));
+        built.tables.published_v6.extend(tasks_v6.as_ref().map(entry));
+    }
+}
+
+/// Validates a port's configuration, and returns the published port and the target port.
+fn numbers(port: &PortConfig) -> Result<(Port, u16), String> {
+    let protocol = protocol_of(port.protocol).ok_or_else(|| {
+        format!(
+            "port {} uses a protocol that is not supported",
+            port.published_port
+        )
+    })?;
+    let checked = |port: u32| {
+        let number = u16::try_from(port).ok().filter(|&number| number != 0);
+        number.ok_or_else(|| format!("{port} is no port number"))
+    };
+    let number = checked(port.published_port)?;
+    Ok((Port { protocol, number }, checked(port.target_port)?))
+}
+
+/// The tasks that get the service's connections. `pick` chooses a task's address of one family.
+fn published_tasks(
+    inputs: &Inputs<'_>,
+    published: &PublishedItem,
+    pick: impl Fn(&[Address]) -> Option<IpAddr>,
+) -> Arc<[PublishedTask]> {
+    let theirs = published.tasks.iter().filter(|task| {
+        !inputs.is_withdrawn(task.node_index, &task.task_id)
+            && (published.mode() != IngressMode::Local || task.node_index == inputs.self_index)
+    });
+    let tasks = theirs.filter_map(|task| {
+        Some(PublishedTask {
+            task_hash: task_hash(&task.task_id),
+            address: pick(&task.addresses)?,
+            node: task.node_index,
+            draining: task.draining,
+        })
+    });
+    tasks.collect()
+}
+
+/// The flags that tell the data plane how to treat packets of the service's ports.
+fn flags(item: &PublishedItem) -> u32 {
+    let of_mode = match item.mode() {
+        IngressMode::Mesh | IngressMode::Local => 0,
+        IngressMode::Dsr => published::DSR,
+    };
+    of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
+}
+
+/// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another address.
+fn metrics_port(items: &Items) -> Option<u16> {
+    let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
+    (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,437 @@
+//! Tests how the data plane's tables are built.
+
+use std::path::PathBuf;
+
+use proptest::prelude::*;
+use skep_ebpf_loader::Protocol;
+use skep_model::{
+    IpamConfig, MetricsItem, PeerItem, Protocol as ModelProtocol, PublishedTask as ModelTask, RowsSpec,
+    ServiceItem, SwarmItem,
+};
+
+use super::*;
+
+const SELF: u32 = 1;
+
+fn network() -> Items {
+    Items::of(NetworkItem {
+        network_id: "net".to_string(),
+        name: "app".to_string(),
+        vni: 4097,
+        ipam: vec![IpamConfig {
+            subnet: "10.0.1.0/24".to_string(),
+            gateway: "10.0.1.1".to_string(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    })
+}
+
+fn peer(index: u32) -> Items {
+    Items::of(PeerItem {
+        node_id: format!("node{index}"),
+        index,
+        underlay: format!("192.0.2.{index}"),
+        ready: true,
+        ..Default::default()
+    })
+}
+
+fn service() -> Items {
+    Items::of(ServiceItem {
+        service_id: "web".to_string(),
+        network_id: "net".to_string(),
+        name: "web".to_string(),
+        vips: vec![address(2).into()],
+        ..Default::default()
+    })
+}
+
+fn endpoint(host: u8, node: u32, draining: bool) -> Items {
+    Items::of(EndpointItem {
+        id: format!("task{host}"),
+        network_id: "net".to_string(),
+        service_id: "web".to_string(),
+        addresses: vec![address(host).into()],
+        node_index: node,
+        draining,
+        ..Default::default()
+    })
+}
+
+fn published(port: u32) -> Items {
+    let task = |id: &str, node| ModelTask {
+        task_id: id.to_string(),
+        addresses: vec!["10.255.0.3".parse().unwrap()],
+        node_index: node,
+        draining: node == 3,
+    };
+    Items::of(PublishedItem {
+        service_id: "web".to_string(),
+        service_name: "web".to_string(),
+        ports: vec![PortConfig {
+            published_port: port,
+            target_port: 80,
+            ..Default::default()
+        }],
+        rows: RowsSpec {
+            seed: 7,
+            rows_log2: 12,
+            algorithm: 1,
+        },
+        tasks: vec![task("t1", 2), task("t2", 3)],
+        ingress_vni: 4096,
+        mode: 0,
+        ..Default::default()
+    })
+}
+
+fn local(host: u8, ifindex: u32) -> Local {
+    Local {
+        alias_index: None,
+        network_id: "net".to_string(),
+        vni: 4097,
+        address: [10, 0, 1, host].into(),
+        address_v6: None,
+        ifindex,
+        container: ifindex,
+        namespace: PathBuf::new(),
+        internal: false,
+        ports: Vec::new(),
+    }
+}
+
+fn address(host: u8) -> IpAddr {
+    IpAddr::from([10, 0, 1, host])
+}
+
+/// Builds `Inputs` from the given arguments, with defaults for all other fields, and passes them to `then`.
+fn with<T>(
+    items: &Items,
+    dead: &[u32],
+    locals: &[Local],
+    held: &BTreeSet<Port>,
+    then: impl FnOnce(&Inputs<'_>) -> T,
+) -> T {
+    let alive = dead.iter().map(|&node| (node, false)).collect();
+    let locals = locals
+        .iter()
+        .map(|local| (local.ifindex.to_string(), local.clone()))
+        .collect();
+    then(&Inputs {
+        items,
+        alive: &alive,
+        silent: &BTreeSet::new(),
+        locals: &locals,
+        uplinks: &[],
+        held,
+        withdrawn: &BTreeMap::new(),
+        homes: &Homes::new(),
+        ways: &BTreeMap::new(),
+        self_index: SELF,
+        mtu: 1450,
+    })
+}
+
+/// Builds the tables as if the nodes had reported the tasks in `withdrawn` as ended.
+fn build_without(items: &Items, withdrawn: &[(u32, &str)], locals: &[Local]) -> (Built, Items) {
+    let mut hashes: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
+    for &(node, task) in withdrawn {
+        hashes.entry(node).or_default().insert(task_hash(task));
+    }
+    with(items, &[], locals, &BTreeSet::new(), |inputs| {
+        let inputs = Inputs {
+            withdrawn: &hashes,
+            ..*inputs
+        };
+        (build(&inputs), visible(&inputs))
+    })
+}
+
+fn build_with(items: &Items, dead: &[u32], locals: &[Local]) -> Built {
+    with(items, dead, locals, &BTreeSet::new(), build)
+}
+
+/// The hashes are pinned, because all nodes of a swarm must agree on them. "abc" is the first SHA-256 example of FIPS 180-4.
+#[test]
+fn task_hash_is_golden() {
+    assert_eq!(task_hash("abc"), 0xba78_16bf_8f01_cfea);
+    assert_eq!(task_hash("0123456789abcdefghijklmno"), 0xd3cc_908a_6a9e_94a2);
+}
+
+#[test]
+fn a_vip_without_tasks_stands_in_the_tables() {
+    let built = build_with(&Items::from_iter([network(), service()]), &[], &[]);
+    assert_eq!(
+        built.tables.services,
+        [ServiceEntry {
+            vni: 4097,
+            vip: address(2),
+            backends: Vec::new()
+        }]
+    );
+    assert!(built.problems.is_empty());
+}
+
+#[test]
+fn the_smaller_end_of_a_tunnel_counts() {
+    let with_mtu = |index, mtu| {
+        let mut items = peer(index);
+        items.peers.values_mut().for_each(|peer| peer.mtu = mtu);
+        items
+    };
+    // Node 2's MTU is unknown, node 3 has jumbo frames, and node 4's underlay is itself a tunnel.
+    let all = Items::from_iter([with_mtu(2, 0), with_mtu(3, 8950), with_mtu(4, 1230)]);
+    let built = build_with(&all, &[], &[]);
+    let mtus: Vec<u32> = built.tables.nodes.iter().map(|node| node.mtu).collect();
+    assert_eq!(mtus, [1450, 1450, 1230]);
+}
+
+#[test]
+fn a_node_whose_agent_is_away_is_the_second_choice() {
+    let all = Items::from_iter([
+        network(),
+        service(),
+        endpoint(5, 2, false),
+        endpoint(6, 2, true),
+        endpoint(7, 3, false),
+    ]);
+    let cases: [(&[u32], &[u32], &[u8]); 4] = [
+        (&[2], &[2], &[7]),
+        (&[2, 3], &[2], &[5]),
+        (&[2, 3], &[2, 3], &[5, 7]),
+        (&[2, 3], &[], &[]),
+    ];
+    for (marked, silent, hosts) in cases {
+        let silent = &silent.iter().copied().collect();
+        let (built, visible) = with(&all, marked, &[], &BTreeSet::new(), |inputs| {
+            let inputs = Inputs { silent, ..*inputs };
+            (build(&inputs), visible(&inputs))
+        });
+        let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
+        assert_eq!(built.tables.services[0].backends, expected);
+        // DNS and the gateway see the same endpoints as the data plane.
+        let named = visible.endpoints.values().filter(|endpoint| !endpoint.draining);
+        let named: Vec<IpAddr> = named.map(|endpoint| endpoint.addresses[0].ip()).collect();
+        assert_eq!(named, expected);
+    }
+}
+
+#[test]
+fn backends_run_and_answer() {
+    let all = Items::from_iter([
+        network(),
+        service(),
+        peer(1),
+        peer(2),
+        peer(3),
+        endpoint(3, 1, false),
+        endpoint(4, 1, false),
+        endpoint(5, 2, false),
+        endpoint(6, 2, true),
+        endpoint(7, 3, false),
+    ]);
+    // 10.0.1.4 is on this node but not connected, 10.0.1.6 is draining, and node 3 is dead.
+    let built = build_with(&all, &[3], &[local(3, 30)]);
+    assert_eq!(built.tables.services[0].backends, [address(3), address(5)]);
+    let nodes: Vec<u32> = built.tables.nodes.iter().map(|node| node.index).collect();
+    assert_eq!(nodes, [1, 2, 3]);
+    // An endpoint that gets no new connections stays in the table, so that its existing connections keep working.
+    let reachable: Vec<IpAddr> = built
+        .tables
+        .endpoints
+        .iter()
+        .map(|endpoint| endpoint.address)
+        .collect();
+    assert_eq!(reachable, [3, 5, 6, 7].map(address));
+}
+
+#[test]
+fn names_follow_the_same_rule_as_backends() {
+    let all = Items::from_iter([
+        network(),
+        service(),
+        endpoint(3, 1, false),
+        endpoint(5, 2, false),
+        endpoint(7, 3, false),
+    ]);
+    let seen = with(&all, &[3], &[local(3, 30)], &BTreeSet::new(), visible);
+    let draining: Vec<bool> = seen
+        .endpoints
+        .values()
+        .map(|endpoint| endpoint.draining)
+        .collect();
+    assert_eq!(draining, [false, false, true]);
+}
+
+#[test]
+fn local_endpoints_stand_before_any_manager_knows() {
+    let built = build_with(&Items::from_iter([network()]), &[], &[local(9, 31)]);
+    let plugged = LocalEndpoint {
+        ifindex: 31,
+        container: 31,
+    };
+    let expected = EndpointEntry {
+        vni: 4097,
+        address: address(9),
+        node: SELF,
+        local: Some(plugged),
+    };
+    assert_eq!(built.tables.endpoints, [expected]);
+}
+
+#[test]
+fn published_ports_keep_dead_and_draining_tasks_in_their_rows() {
+    let built = build_with(&Items::from_iter([published(8080)]), &[2], &[]);
+    let entry = &built.tables.published[0];
+    assert_eq!(
+        (entry.published_port, entry.target_port, entry.protocol),
+        (8080, 80, Protocol::Tcp)
+    );
+    let tasks: Vec<(u32, bool)> = entry
+        .tasks
+        .iter()
+        .map(|task| (task.node, task.draining))
+        .collect();
+    assert_eq!(tasks, [(2, false), (3, true)]);
+}
+
+#[test]
+fn a_held_port_is_left_out() {
+    let port = |number| {
+        BTreeSet::from([Port {
+            protocol: Protocol::Tcp,
+            number,
+        }])
+    };
+    let all = Items::from_iter([published(8080)]);
+    assert!(
+        with(&all, &[], &[], &port(8080), build)
+            .tables
+            .published
+            .is_empty()
+    );
+    assert_eq!(with(&all, &[], &[], &port(80), build).tables.published.len(), 1);
+}
+
+#[test]
+fn what_cannot_be_done_is_said() {
+    let mut kind = published(8080);
+    for published in kind.published.values_mut() {
+        published.ports[0].protocol = ModelProtocol::Sctp as i32;
+    }
+    let mut broken = network();
+    for network in broken.networks.values_mut() {
+        network.ipam[0].subnet = "x".to_string();
+    }
+    let built = build_with(&Items::from_iter([kind, broken]), &[], &[]);
+    assert!(built.tables.published.is_empty() && built.tables.networks.is_empty());
+    assert_eq!(built.problems.len(), 2);
+}
+
+proptest! {
+    /// A backend is never draining, never on a dead node, and always connected if it is local. No address appears twice in a network.
+    #[test]
+    fn backends_can_answer(
+        tasks in proptest::collection::vec((3u8..250, 1u32..6, any::<bool>()), 0..40),
+        dead in proptest::collection::vec(2u32..6, 0..3),
+        plugged in proptest::collection::btree_set(3u8..250, 0..20),
+    ) {
+        let mut kinds = vec![network(), service()];
+        kinds.extend(tasks.iter().map(|&(host, node, draining)| endpoint(host, node, draining)));
+        let all = Items::from_iter(kinds);
+        let locals: Vec<Local> = plugged.iter().map(|&host| local(host, u32::from(host))).collect();
+        let built = build_with(&all, &dead, &locals);
+        for backend in &built.tables.services[0].backends {
+            let item = all.endpoints.values().find(|item| item.addresses[0].ip() == *backend).unwrap();
+            prop_assert!(!item.draining);
+            prop_assert!(!dead.contains(&item.node_index));
+            prop_assert!(item.node_index != SELF || locals.iter().any(|local| IpAddr::V4(local.address) == *backend));
+        }
+        let mut seen = BTreeSet::new();
+        for endpoint in &built.tables.endpoints {
+            prop_assert!(seen.insert((endpoint.vni, endpoint.address)));
+        }
+    }
+}
+
+#[test]
+fn tasks_that_ended_are_nowhere() {
+    let all = Items::from_iter([
+        network(),
+        service(),
+        endpoint(3, SELF, false),
+        endpoint(4, 2, false),
+        endpoint(5, 2, false),
+        published(8080),
+    ]);
+    let words = [(SELF, "task3"), (2, "task4"), (2, "t1"), (4, "task5"), (4, "t2")];
+    let (built, seen) = build_without(&all, &words, &[local(3, 30)]);
+    // Node 4 reports tasks of nodes 2 and 3 as ended. These reports are ignored.
+    assert_eq!(built.tables.services[0].backends, [address(5)]);
+    let tasks: Vec<u64> = built.tables.published[0]
+        .tasks
+        .iter()
+        .map(|task| task.task_hash)
+        .collect();
+    assert_eq!(tasks, [task_hash("t2")]);
+    let named: Vec<&str> = seen
+        .endpoints
+        .values()
+        .filter(|endpoint| !endpoint.draining)
+        .map(|endpoint| endpoint.id.as_str())
+        .collect();
+    assert_eq!(named, ["task5"]);
+}
+
+#[test]
+fn a_local_port_has_the_tasks_of_this_node_only() {
+    let mut items = published(8080);
+    let item = items.published.get_mut("web").unwrap();
+    item.mode = IngressMode::Local as i32;
+    item.ingress_address = "192.168.50.100".parse().ok();
+    item.tasks[0].node_index = SELF;
+    let built = build_with(&items, &[], &[]);
+    let entry = &built.tables.published[0];
+    assert_eq!(entry.ingress_address, Some(IpAddr::from([192, 168, 50, 100])));
+    let nodes: Vec<u32> = entry.tasks.iter().map(|task| task.node).collect();
+    assert_eq!(nodes, [SELF]);
+}
+
+#[test]
+fn the_ports_of_a_service_share_their_lists() {
+    let mut items = published(8080);
+    let item = items.published.get_mut("web").unwrap();
+    (item.has_ipv6, item.by_client) = (true, true);
+    item.ports.push(PortConfig {
+        published_port: 8081,
+        ..item.ports[0].clone()
+    });
+    let tables = with(&items, &[], &[], &BTreeSet::new(), build).tables;
+    for ports in [&tables.published, &tables.published_v6] {
+        assert!(Arc::ptr_eq(&ports[0].tasks, &ports[1].tasks));
+        assert!(Arc::ptr_eq(&ports[0].allowed, &ports[1].allowed));
+        assert_eq!(ports[1].flags, published::BY_CLIENT);
+    }
+}
+
+#[test]
+fn containers_reach_the_port_of_the_metrics_only_while_these_listen_there() {
+    for (listen, port) in [
+        (None, None),
+        (Some("0.0.0.0:7946"), Some(7946)),
+        (Some("[::]:9100"), Some(9100)),
+        (Some("127.0.0.1:7946"), None),
+    ] {
+        let metrics = listen.map(|listen| MetricsItem {
+            listen: listen.to_string(),
+            allowed: Vec::new(),
+        });
+        let items = Items::of(SwarmItem {
+            metrics,
+            ..Default::default()
+        });
+        let tables = with(&items, &[], &[], &BTreeSet::new(), build).tables;
+        assert_eq!(tables.metrics_port, port, "{listen:?}");
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests the service, task and node names that `skep flows` shows for packets.
+
+use skep_ebpf_loader::DropReason;
+use skep_model::{Address, EndpointItem, PeerItem, PortConfig, PublishedItem, ServiceItem, SwarmItem};
+
+use super::*;
+
+fn address(text: &str) -> Address {
+    text.parse().unwrap()
+}
+
+fn items() -> Items {
+    let mut items = Items::of(SwarmItem {
+        self_index: 1,
+        self_node_id: "node1".to_string(),
+        ..SwarmItem::default()
+    });
+    for (index, name) in [(1, "n1"), (2, "n2")] {
+        items.put(PeerItem {
+            node_id: format!("node{index}"),
+            index,
+            hostname: name.to_string(),
+            underlay: format!("192.0.2.{index}"),
+            ..PeerItem::default()
+        });
+    }
+    for (network_id, name, vni, ingress) in [
+        ("net", "app", 4097, false),
+        ("other", "front", 4098, false),
+        ("mesh", "ingress", 4096, true),
+    ] {
+        items.put(NetworkItem {
+            network_id: network_id.to_string(),
+            name: name.to_string(),
+            vni,
+            ingress,
+            ..NetworkItem::default()
+        });
+    }
+    items.put(ServiceItem {
+        service_id: "s".to_string(),
+        network_id: "net".to_string(),
+        name: "db".to_string(),
+        vips: vec![address("10.0.1.2/24")],
+        ..ServiceItem::default()
+    });
+    for (id, address_of, name, service_id) in [
+        ("t1", "10.0.1.10/24", "db.1.t1", "s"),
+        ("a1", "10.0.1.11/24", "tool", ""),
+    ] {
+        items.put(EndpointItem {
+            sources: Vec::new(),
+            id: id.to_string(),
+            network_id: "net".to_string(),
+            service_id: service_id.to_string(),
+            addresses: vec![address(address_of)],
+            node_index: 2,
+            names: vec![name.to_string()],
+            draining: false,
+            ..Default::default()
+        });
+    }
+    items.put(PublishedItem {
+        service_id: "w".to_string(),
+        service_name: "web".to_string(),
+        ports: vec![PortConfig {
+            target_port: 80,
+            published_port: 8080,
+            ..PortConfig::default()
+        }],
+        ..PublishedItem::default()
+    });
+    items
+}
+
+fn seen(source: &str, destination: &str, network: u32) -> FlowSample {
+    FlowSample {
+        ends: Some((source.parse().unwrap(), destination.parse().unwrap())),
+        task: None,
+        network,
+        ifindex: 0,
+        entry: 0,
+        protocol: 6,
+        dropped: None,
+        refuses: false,
+        packets: 1,
+        bytes: 60,
+    }
+}
+
+fn one(seen: FlowSample) -> Flow {
+    let mut sums = Sums::default();
+    sums.add(seen.clone());
+    sums.add(seen);
+    let mut flows = sums.flows(&items(), &BTreeMap::new(), 7);
+    assert!(sums.is_empty());
+    assert_eq!(flows.len(), 1, "{flows:?}");
+    flows.remove(0)
+}
+
+#[test]
+fn a_container_calls_a_service() {
+    let flow = one(FlowSample {
+        task: Some("10.0.1.10:5432".parse().unwrap()),
+        ..seen("10.0.1.11:4000", "10.0.1.2:5432", 4097)
+    });
+    assert_eq!((flow.node.as_str(), flow.network.as_str()), ("n1", "app"));
+    assert_eq!((flow.packets, flow.bytes, flow.at), (2, 120, 7));
+    assert_eq!(
+        (flow.from.task.as_str(), flow.from.service.as_str()),
+        ("tool", "")
+    );
+    let to = flow.to;
+    assert_eq!(
+        (to.service.as_str(), to.task.as_str(), to.node.as_str(), to.port),
+        ("db", "db.1", "n2", 5432)
+    );
+}
+
+#[test]
+fn a_refusal_names_the_service_and_the_reason() {
+    let flow = one(FlowSample {
+        dropped: Some(DropReason::NoBackend),
+        ..seen("10.0.1.10:4000", "10.0.1.2:80", 4097)
+    });
+    assert_eq!(
+        (flow.from.task.as_str(), flow.to.service.as_str()),
+        ("db.1", "db")
+    );
+    assert_eq!(flow.dropped, "NoBackend");
+}
+
+#[test]
+fn a_port_where_nobody_listens_is_told_as_the_call() {
+    let flow = one(FlowSample {
+        refuses: true,
+        ..seen("10.0.1.10:5433", "10.0.1.11:4000", 4097)
+    });
+    assert_eq!((flow.from.task.as_str(), flow.from.port), ("tool", 4000));
+    assert_eq!((flow.to.task.as_str(), flow.to.port), ("db.1", 5433));
+    assert!(flow.refused);
+}
+
+#[test]
+fn who_is_in_another_network_has_a_name_too() {
+    let to_db = |dropped| {
+        let flow = one(FlowSample {
+            dropped,
+            ..seen("10.0.2.9:4000", "10.0.1.10:5432", 4098)
+        });
+        (flow.network, flow.to.task)
+    };
+    let named = |network: &str, task: &str| (network.to_string(), task.to_string());
+    assert_eq!(to_db(Some(DropReason::OtherNetwork)), named("front", "db.1"));
+    // This packet has the same destination address, but was not dropped. So it went to a host outside the swarm, which has no name.
+    assert_eq!(to_db(None), named("front", ""));
+}
+
+#[test]
+fn clients_of_published_ports_are_strangers_or_nodes() {
+    let flow = one(seen("198.51.100.7:4000", "192.0.2.1:8080", 4096));
+    assert_eq!((flow.to.service.as_str(), flow.to.node.as_str()), ("web", "n1"));
+    assert_eq!((flow.from.node.as_str(), flow.network.as_str()), ("", ""));
+    let own = one(FlowSample {
+        entry: 2,
+        ..seen("169.254.1.1:4000", "169.254.1.1:8080", 4096)
+    });
+    assert_eq!(own.from.node, "n2");
+}
+
+#[test]
+fn questions_for_mac_addresses_are_not_shown() {
+    let arp = |dropped| FlowSample {
+        ends: None,
+        dropped,
+        ..seen("10.0.1.10:0", "10.0.1.2:0", 4097)
+    };
+    let mut sums = Sums::default();
+    sums.add(arp(None));
+    assert!(sums.is_empty());
+    sums.add(arp(Some(DropReason::SpoofedArp)));
+    assert!(!sums.is_empty());
+}

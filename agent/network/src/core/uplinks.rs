@@ -1,0 +1,245 @@
+//! Finds the uplinks, through which clients reach published ports, and the addresses on which these ports answer.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use skep_ebpf_loader::{UplinkEntry, UplinkKind};
+
+use crate::core::links::{Link, LinkLayer, NAME_PREFIX, Snapshot};
+
+/// Index of `lo` in every network namespace.
+const LOOPBACK: u32 = 1;
+
+/// Returns every interface with an address of the node or an ingress address, except Docker's bridges. Uplinks with the data path
+/// address or a default route are *primary*, and come first. The first one also gets the addresses on the loopback, which may be
+/// announced to a router.
+///
+/// `ingress` has the interfaces of ingress addresses. `foreign_bridges` has the bridges that the Engine does not know.
+pub fn uplinks(
+    snapshot: &Snapshot,
+    data_path_address: IpAddr,
+    ingress: &BTreeSet<u32>,
+    foreign_bridges: &BTreeSet<String>,
+) -> Vec<UplinkEntry> {
+    // IPv6 routes count only on hosts without an IPv4 default route, because a VPN often has only the IPv6 one.
+    let default_routes = match snapshot.default_routes.is_empty() {
+        true => &snapshot.default_routes_v6,
+        false => &snapshot.default_routes,
+    };
+    let candidates = host_links(snapshot).filter(|link| link.index != LOOPBACK && link.bridge.is_none());
+    let entries = candidates.filter_map(|link| {
+        let has_default_route = default_routes.contains(&link.index);
+        let is_primary = has_default_route || link.addresses.contains(&data_path_address);
+        let is_bridge = snapshot.bridges.contains(&link.name);
+        let addresses: Vec<IpAddr> = addresses(link).collect();
+        let kind = if is_primary || ingress.contains(&link.index) {
+            kind(snapshot, link)
+        } else if is_bridge && !foreign_bridges.contains(&link.name) && has_only_containers(snapshot, link) {
+            return None;
+        } else if !addresses.is_empty() {
+            kind(snapshot, link)
+        } else if is_bridge {
+            // The firewall must know this bridge, because allow lists admit all bridges that are no uplinks.
+            UplinkKind::Unattached
+        } else {
+            return None;
+        };
+        Some(UplinkEntry {
+            ifindex: link.index,
+            addresses,
+            kind,
+            has_default_route,
+            is_secondary: !is_primary,
+        })
+    });
+    let mut uplinks: Vec<UplinkEntry> = entries.collect();
+    uplinks.sort_by_key(|uplink| uplink.is_secondary);
+    if let Some(first) = uplinks.first_mut() {
+        first
+            .addresses
+            .extend(snapshot.by_index(LOOPBACK).into_iter().flat_map(addresses));
+    }
+    uplinks
+}
+
+/// Returns the addresses of primary uplinks. Only these conflict with other programs' sockets: libvirt's DNS server on its own bridge
+/// must not keep a service from publishing port 53.
+pub fn primary_addresses(uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
+    let primary = uplinks.iter().filter(|uplink| !uplink.is_secondary);
+    primary
+        .flat_map(|uplink| uplink.addresses.iter().copied())
+        .collect()
+}
+
+/// Returns the node's addresses that belong to no uplink, such as those of Docker's bridges.
+pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
+    let is_other = |address: &IpAddr| !uplinks.iter().any(|uplink| uplink.addresses.contains(address));
+    host_links(snapshot)
+        .flat_map(addresses)
+        .filter(is_other)
+        .collect()
+}
+
+/// Returns the source address of the node's own connections to published ports. Tasks cannot reply to a loopback address, so another
+/// address of the node replaces a data path address that is 127.0.0.1, IPv6 or missing.
+pub fn source_address(snapshot: &Snapshot, data_path_address: IpAddr) -> Option<Ipv4Addr> {
+    let all =
+        host_links(snapshot).flat_map(|link| link.addresses.iter().map(move |address| (link, *address)));
+    let ranked = all
+        .filter(|(_, address)| is_reachable(address))
+        .filter_map(|(link, address)| {
+            let IpAddr::V4(v4) = address else { return None };
+            let lacks_default_route = !snapshot.default_routes.contains(&link.index);
+            Some(((address != data_path_address, lacks_default_route), v4))
+        });
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
+}
+
+fn host_links(snapshot: &Snapshot) -> impl Iterator<Item = &Link> {
+    snapshot
+        .links
+        .iter()
+        .filter(|link| !link.name.starts_with(NAME_PREFIX))
+}
+
+fn ports<'a>(snapshot: &'a Snapshot, bridge: &Link) -> impl Iterator<Item = &'a Link> {
+    snapshot
+        .links
+        .iter()
+        .filter(|link| link.bridge == Some(bridge.index))
+}
+
+/// Docker names a container's port `veth` and seven hex digits (moby daemon/libnetwork/drivers/bridge).
+fn has_only_containers(snapshot: &Snapshot, bridge: &Link) -> bool {
+    ports(snapshot, bridge).all(|port| {
+        let id = port.name.strip_prefix("veth");
+        id.is_some_and(|id| id.len() == 7 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
+    })
+}
+
+fn kind(snapshot: &Snapshot, link: &Link) -> UplinkKind {
+    match (link.layer, link.mac.as_slice().try_into()) {
+        (LinkLayer::Ethernet, Ok(mac)) if snapshot.bridges.contains(&link.name) => UplinkKind::Bridge {
+            mac,
+            ports: ports(snapshot, link).map(|port| port.index).collect(),
+        },
+        (LinkLayer::Ethernet, _) => UplinkKind::Ethernet,
+        (LinkLayer::RawIp, _) => UplinkKind::RawIp,
+        (LinkLayer::Other, _) => UplinkKind::Unattached,
+    }
+}
+
+fn addresses(link: &Link) -> impl Iterator<Item = IpAddr> {
+    link.addresses
+        .iter()
+        .chain(&link.local_routes)
+        .copied()
+        .filter(is_reachable)
+}
+
+fn is_reachable(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => {
+            !address.is_loopback() && !address.is_link_local() && !address.is_unspecified()
+        }
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn link(index: u32, name: &str, addresses: &[&str]) -> Link {
+        Link {
+            index,
+            name: name.to_string(),
+            mac: vec![2; 6],
+            addresses: addresses.iter().map(|text| ip(text)).collect(),
+            ..Link::default()
+        }
+    }
+
+    fn host() -> Snapshot {
+        let port = |index, name, bridge| Link {
+            bridge: Some(bridge),
+            ..link(index, name, &[])
+        };
+        Snapshot {
+            links: vec![
+                link(1, "lo", &["127.0.0.1", "203.0.113.9"]),
+                Link {
+                    layer: LinkLayer::RawIp,
+                    ..link(2, "wg0", &["100.64.0.1"])
+                },
+                link(3, "eth0", &["192.0.2.1"]),
+                link(4, "vmbr0", &["198.51.100.1"]),
+                port(5, "eth1", 4),
+                link(6, "docker0", &["172.17.0.1"]),
+                port(7, "veth0a1b2c3", 6),
+                link(8, "vmbr1", &[]),
+                port(9, "veth100i0", 8),
+                link(10, "skep0", &["169.254.1.53"]),
+                link(11, "tap0", &["fe80::1"]),
+            ],
+            default_routes: BTreeSet::from([4]),
+            bridges: ["vmbr0", "vmbr1", "docker0"].map(String::from).into(),
+            ..Snapshot::default()
+        }
+    }
+
+    #[test]
+    fn all_interfaces_but_dockers_serve_clients() {
+        let found = uplinks(&host(), ip("192.0.2.1"), &BTreeSet::new(), &BTreeSet::new());
+        let kinds: Vec<_> = found
+            .iter()
+            .map(|uplink| (uplink.ifindex, uplink.kind.clone()))
+            .collect();
+        let bridge = UplinkKind::Bridge {
+            mac: [2; 6],
+            ports: vec![5],
+        };
+        let expected = [
+            (3, UplinkKind::Ethernet),
+            (4, bridge),
+            (2, UplinkKind::RawIp),
+            (8, UplinkKind::Unattached),
+        ];
+        assert_eq!(kinds, expected);
+        assert_eq!(
+            primary_addresses(&found),
+            ["192.0.2.1", "203.0.113.9", "198.51.100.1"].map(ip)
+        );
+        assert_eq!(other_addresses(&host(), &found), [ip("172.17.0.1")]);
+    }
+
+    #[test]
+    fn the_ipv6_default_route_counts_on_a_host_without_an_ipv4_one() {
+        let mut host = host();
+        host.default_routes_v6 = [2].into();
+        let with_default_route = |host: &Snapshot| {
+            let found = uplinks(host, ip("192.0.2.1"), &BTreeSet::new(), &BTreeSet::new());
+            Vec::from_iter(
+                found
+                    .iter()
+                    .filter(|uplink| uplink.has_default_route)
+                    .map(|uplink| uplink.ifindex),
+            )
+        };
+        assert_eq!(with_default_route(&host), [4]);
+        host.default_routes.clear();
+        assert_eq!(with_default_route(&host), [2]);
+    }
+
+    #[test]
+    fn the_source_is_an_existing_address_that_tasks_can_reply_to() {
+        let source = |data_path| source_address(&host(), ip(data_path)).unwrap().to_string();
+        assert_eq!(source("192.0.2.1"), "192.0.2.1");
+        assert_eq!(source("127.0.0.1"), "198.51.100.1");
+        assert_eq!(source("192.0.2.77"), "198.51.100.1");
+    }
+}

@@ -1,0 +1,62 @@
+//! The errors of starting, updating and removing the node's network. Most variants wrap the error of one component.
+
+use std::net::IpAddr;
+
+use skep_common::FileError;
+use skep_docker::engine::EngineError;
+use skep_docker::engine::networks::TwinError;
+use skep_ebpf_loader::DatapathError;
+use skep_failover::ProbeError;
+
+use crate::driver::DriverError;
+use crate::floating_ip::io::raw::RawError;
+use crate::io::links::LinkError;
+use crate::io::tool::ToolError;
+use crate::tunnel::TunnelError;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NetworkError {
+    #[error("the network of this node has stopped")]
+    Stopped,
+    #[error("no interface of this node has the data path address {0}")]
+    NoSuchAddress(IpAddr),
+    #[error("the data plane is not attached to interface {name}: {reason}")]
+    NotAttached { name: String, reason: String },
+    #[error("leaving was incomplete: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Incomplete(Vec<NetworkError>),
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Datapath(#[from] DatapathError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Tool(#[from] ToolError),
+    #[error(transparent)]
+    Twin(#[from] TwinError),
+    #[error(transparent)]
+    Dns(#[from] skep_dns::ServerError),
+    #[error(transparent)]
+    Probe(#[from] ProbeError),
+    #[error(transparent)]
+    Raw(#[from] RawError),
+
+    #[error(transparent)]
+    Tunnel(#[from] TunnelError),
+}
+
+impl From<EngineError> for NetworkError {
+    fn from(error: EngineError) -> NetworkError {
+        TwinError::from(error).into()
+    }
+}
+
+impl NetworkError {
+    /// Whether the error is temporary, so that a later retry can succeed.
+    pub fn will_pass(&self) -> bool {
+        matches!(self, Self::Twin(TwinError::Leaving { .. }))
+    }
+}

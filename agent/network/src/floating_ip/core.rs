@@ -1,0 +1,15 @@
+//! The rules of ingress addresses, as pure functions without clocks or sockets.
+//!
+//! - [`home`]: which interface of this node an address belongs on;
+//! - [`announce`]: the packets that announce an address, and when they are sent;
+//! - [`anycast`]: when this node withdraws its BGP routes;
+//! - [`carry`]: which addresses and routes the interfaces must get or lose;
+//! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
+//! - [`foreign`]: whether packets with another node's source address arrive;
+//! - [`shown`]: the holder of each address, for `skep ingress ls`.
+
+pub mod announce;
+pub mod carry;
+pub mod ended;
+pub mod foreign;
+pub mod shown;

@@ -1,0 +1,66 @@
+//! Lists this node's tasks that other nodes must stop using at once, without waiting for a manager. These are the tasks that have
+//! ended or failed their health check. When the host shuts down, all tasks are listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::{Items, TaskState, TaskStatus};
+
+use crate::core::tables::task_hash;
+
+/// Hashes of those tasks. Managers take a task out of the items once they know of its end. One that is to stop counts too: until it
+/// is gone, packets of its connections are sent to it.
+pub fn ended(items: &Items, statuses: &BTreeMap<String, TaskStatus>, is_going_down: bool) -> BTreeSet<u64> {
+    let running = TaskState::Running as i32;
+    let ended = items.tasks.values().filter(|task| {
+        let status = statuses.get(&task.id);
+        is_going_down || status.is_some_and(|status| status.state > running || status.unhealthy)
+    });
+    ended.map(|task| task_hash(&task.id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::TaskItem;
+
+    use super::*;
+
+    fn task(id: &str, desired: TaskState) -> Items {
+        Items::of(TaskItem {
+            id: id.to_string(),
+            desired_state: desired as i32,
+            ..TaskItem::default()
+        })
+    }
+
+    #[test]
+    fn what_ended_and_is_still_among_the_items() {
+        let items = Items::from_iter([
+            task("runs", TaskState::Running),
+            task("failed", TaskState::Running),
+            task("starts", TaskState::Running),
+            task("unhealthy", TaskState::Running),
+            task("stopped", TaskState::Shutdown),
+        ]);
+        let statuses = [
+            ("runs", TaskState::Running),
+            ("failed", TaskState::Failed),
+            ("unhealthy", TaskState::Running),
+            ("stopped", TaskState::Shutdown),
+            ("of another time", TaskState::Failed),
+        ];
+        let statuses = statuses.map(|(id, state)| {
+            let status = TaskStatus {
+                state: state as i32,
+                unhealthy: id == "unhealthy",
+                ..TaskStatus::default()
+            };
+            (id.to_string(), status)
+        });
+        let statuses = BTreeMap::from(statuses);
+        assert_eq!(
+            ended(&items, &statuses, false),
+            BTreeSet::from(["failed", "stopped", "unhealthy"].map(task_hash))
+        );
+        assert_eq!(ended(&items, &statuses, true).len(), items.tasks.len());
+    }
+}

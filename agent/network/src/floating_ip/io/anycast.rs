@@ -1,0 +1,102 @@
+//! Keeps a host route in a separate routing table for each global IPv4 address on `lo`. A BGP daemon exports that table. No routing
+//! rule refers to the table, so its routes affect no packet.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures_util::TryStreamExt;
+use netlink_packet_route::address::AddressScope;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
+
+use crate::core::fixed::PROTOCOL;
+use crate::io::links::read::read_subnet;
+use crate::io::links::{LinkError, change};
+
+/// Users write this number into the configuration of their BGP daemon.
+const TABLE: u32 = 7946;
+const LOOPBACK: u32 = 1;
+
+pub struct AnycastRoutes(Handle);
+
+impl AnycastRoutes {
+    /// # Errors
+    /// When the netlink socket cannot be opened.
+    pub fn open() -> Result<Self, LinkError> {
+        let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
+        tokio::spawn(connection);
+        Ok(Self(handle))
+    }
+
+    /// Returns the addresses that the user has put on `lo`.
+    ///
+    /// # Errors
+    /// When the addresses cannot be listed.
+    pub async fn addresses(&self) -> Result<BTreeSet<Ipv4Addr>, LinkError> {
+        let request = self.0.address().get().set_link_index_filter(LOOPBACK);
+        let messages: Vec<_> = request
+            .execute()
+            .try_collect()
+            .await
+            .map_err(change("list", "addresses"))?;
+        let global = messages
+            .iter()
+            .filter(|message| message.header.scope == AddressScope::Universe);
+        let addresses = global.filter_map(|message| match read_subnet(message)?.addr() {
+            IpAddr::V4(address) if !address.is_link_local() => Some(address),
+            _ => None,
+        });
+        Ok(addresses.collect())
+    }
+
+    /// Adds and removes routes until the table has exactly those to `wanted`.
+    ///
+    /// # Errors
+    /// The first request that the kernel refuses.
+    pub async fn sync(&self, wanted: &BTreeSet<Ipv4Addr>) -> Result<(), LinkError> {
+        let all = self
+            .0
+            .route()
+            .get(RouteMessageBuilder::<Ipv4Addr>::new().build())
+            .execute();
+        let ours = all.try_filter_map(|route| std::future::ready(Ok(destination(&route))));
+        let present: BTreeSet<Ipv4Addr> = ours.try_collect().await.map_err(change("list", "routes"))?;
+        for address in present.difference(wanted) {
+            let removed = self.0.route().del(route(*address)).execute().await;
+            removed.map_err(change("remove the anycast route to", &address.to_string()))?;
+        }
+        for address in wanted.difference(&present) {
+            let added = self.0.route().add(route(*address)).execute().await;
+            added.map_err(change("add the anycast route to", &address.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes all anycast routes when the node leaves its swarm.
+///
+/// # Errors
+/// When the kernel refuses a request.
+pub async fn remove() -> Result<(), LinkError> {
+    AnycastRoutes::open()?.sync(&BTreeSet::new()).await
+}
+
+/// A blackhole route has no next hop, so BGP advertises the node itself.
+fn route(address: Ipv4Addr) -> RouteMessage {
+    RouteMessageBuilder::<Ipv4Addr>::new()
+        .destination_prefix(address, 32)
+        .table_id(TABLE)
+        .kind(RouteType::BlackHole)
+        .protocol(RouteProtocol::Other(PROTOCOL))
+        .build()
+}
+
+/// `None` for other routes than those of [`route`].
+fn destination(route: &RouteMessage) -> Option<Ipv4Addr> {
+    let is_ours = route.header.protocol == RouteProtocol::Other(PROTOCOL)
+        && route.attributes.contains(&RouteAttribute::Table(TABLE));
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) if is_ours => Some(*address),
+        _ => None,
+    })
+}

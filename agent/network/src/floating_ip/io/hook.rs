@@ -1,0 +1,198 @@
+//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when. `docs/clouds.md` describes the
+//! protocol.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use skep_common::chain;
+use skep_model::ProviderStatus;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The place to which the provider routes an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    Here,
+    /// Has the provider's name for the place, which may be empty.
+    Elsewhere(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum HookError {
+    #[error("cannot run {}: {error}", .path.display())]
+    Run { path: PathBuf, error: std::io::Error },
+    #[error("the hook timed out after {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("{message} ({status})")]
+    Failed { status: ExitStatus, message: String },
+    #[error("the hook printed {0:?}, expected \"here\" or \"elsewhere\"")]
+    Output(String),
+}
+
+/// The two operations of a provider's API. Dropping a future cancels the call, but the provider may still carry it out.
+#[async_trait]
+pub trait Provider: Send + Sync {
+    async fn locate(&self, address: IpAddr) -> Result<Location, HookError>;
+
+    /// Requests the address for this node. Success does not mean that the address has moved.
+    async fn assign(&self, address: IpAddr) -> Result<(), HookError>;
+}
+
+/// The path of a hook.
+pub struct Hook(pub PathBuf);
+
+#[async_trait]
+impl Provider for Hook {
+    async fn locate(&self, address: IpAddr) -> Result<Location, HookError> {
+        let line = self.run("status", address).await?;
+        match line.split_once(' ').unwrap_or((&line, "")) {
+            ("here", _) => Ok(Location::Here),
+            ("elsewhere", place) => Ok(Location::Elsewhere(place.to_string())),
+            _ => Err(HookError::Output(line)),
+        }
+    }
+
+    async fn assign(&self, address: IpAddr) -> Result<(), HookError> {
+        self.run("assign", address).await.map(drop)
+    }
+}
+
+impl Hook {
+    /// Returns the last line of the hook's standard output.
+    async fn run(&self, operation: &str, address: IpAddr) -> Result<String, HookError> {
+        let cannot_run = |error| HookError::Run {
+            path: self.0.clone(),
+            error,
+        };
+        let child = Command::new(&self.0)
+            .args([operation, &address.to_string()])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .map_err(cannot_run)?;
+        let mut group = ProcessGroup(child.id());
+        let output = timeout(TIMEOUT, child.wait_with_output()).await;
+        let output = output.map_err(|_| HookError::Timeout)?.map_err(cannot_run)?;
+        group.disarm();
+        if output.status.success() {
+            return Ok(last_line(&output.stdout));
+        }
+        let mut message = last_line(&output.stderr);
+        if message.is_empty() {
+            message = format!("{} {operation} failed", self.0.display());
+        }
+        Err(HookError::Failed {
+            status: output.status,
+            message,
+        })
+    }
+}
+
+fn last_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    let line = text.trim().lines().next_back().unwrap_or("");
+    line.chars().take(ProviderStatus::MAX_DETAIL).collect()
+}
+
+/// Kills a hook and its children on drop. A surviving child could assign the address after the lease has ended.
+struct ProcessGroup(Option<u32>);
+
+impl ProcessGroup {
+    /// The kernel may reuse the id of a hook that has exited.
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let Some(id) = self.0 else { return };
+        match killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL) {
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(error) => tracing::warn!(error = %chain(&error), "cannot kill the ingress hook"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::net::Ipv4Addr;
+    use std::path::Path;
+
+    use super::*;
+
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+    /// Writes the script from a child process. Children of parallel tests could inherit a file that this process has open for
+    /// writing, and the script would then fail with `Text file busy`.
+    fn script(directory: &Path, text: &str) -> Hook {
+        let path = directory.join("hook");
+        let write = "printf '#!/bin/sh\\n%s' \"$1\" > \"$0\" && chmod 755 \"$0\"";
+        let written = std::process::Command::new("sh")
+            .args(["-c", write])
+            .arg(&path)
+            .arg(text)
+            .status();
+        assert!(written.unwrap().success());
+        Hook(path)
+    }
+
+    async fn until(condition: impl Fn() -> bool) {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn output_and_failures_are_parsed() {
+        let directory = tempfile::tempdir().unwrap();
+        for (text, expected) in [
+            ("echo here", Ok(Location::Here)),
+            (
+                "echo elsewhere $@",
+                Ok(Location::Elsewhere("status 192.0.2.1".into())),
+            ),
+            (
+                "echo yes",
+                Err(r#"the hook printed "yes", expected "here" or "elsewhere""#),
+            ),
+            ("echo here; echo 429 >&2; exit 3", Err("429 (exit status: 3)")),
+        ] {
+            let result = script(directory.path(), text).locate(ADDRESS).await;
+            assert_eq!(
+                result.map_err(|error| error.to_string()),
+                expected.map_err(String::from)
+            );
+        }
+        let missing = Hook(directory.path().join("none")).assign(ADDRESS).await;
+        assert!(matches!(missing, Err(HookError::Run { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_timeout_kills_the_children_of_the_hook() {
+        let directory = tempfile::tempdir().unwrap();
+        let hook = script(
+            directory.path(),
+            "sleep 3600 & echo $! >$0.new; mv $0.new $0.pid; wait",
+        );
+        let call = tokio::spawn(async move { hook.assign(ADDRESS).await });
+        let pid = directory.path().join("hook.pid");
+        until(|| pid.exists()).await;
+        tokio::time::pause();
+        assert!(matches!(call.await.unwrap(), Err(HookError::Timeout)));
+        tokio::time::resume();
+        let program = format!("/proc/{}/exe", fs::read_to_string(pid).unwrap().trim());
+        until(|| !Path::new(&program).exists()).await;
+    }
+}

@@ -1,0 +1,193 @@
+//! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
+//! the agent dies. `ingress/core/carry.rs` decides which changes to make.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, CacheInfo,
+};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
+
+use crate::core::fixed::PROTOCOL;
+use crate::floating_ip::core::carry::{Change, Standing};
+use crate::io::links::read::{is_of_the_swarm, read_subnet};
+use crate::io::links::{self, LinkError};
+
+/// An address nobody renews goes by itself.
+const LIFE_S: u32 = 10;
+/// Whatever else leads to the subnet goes first.
+const METRIC: u32 = 4096;
+
+/// A connection to the kernel.
+#[derive(Debug, Clone)]
+pub struct Interfaces(Handle);
+
+impl Interfaces {
+    /// Call it within a tokio runtime.
+    ///
+    /// # Errors
+    /// When the kernel gives no socket.
+    pub fn open() -> Result<Self, LinkError> {
+        let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
+        tokio::spawn(connection);
+        Ok(Self(handle))
+    }
+
+    /// What of ours stands on the interfaces.
+    ///
+    /// # Errors
+    /// When a list cannot be had.
+    pub async fn standing(&self) -> Result<Standing, LinkError> {
+        let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
+        let addresses = addresses.await.map_err(links::change("list", "addresses"))?;
+        let mut routes = Vec::new();
+        for all in [
+            RouteMessageBuilder::<Ipv4Addr>::new().build(),
+            RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        ] {
+            let found = self.0.route().get(all).execute().try_collect::<Vec<_>>();
+            routes.extend(found.await.map_err(links::change("list", "routes"))?);
+        }
+        let ours = addresses.iter().filter(|message| is_of_the_swarm(message));
+        Ok(Standing {
+            addresses: ours
+                .filter_map(|message| Some((message.header.index, read_subnet(message)?.addr())))
+                .collect(),
+            routes: routes.iter().filter_map(read_route).collect(),
+        })
+    }
+
+    /// Makes one change. What is there, or gone, already is fine.
+    ///
+    /// # Errors
+    /// What the kernel refuses.
+    pub async fn make(&self, change: Change) -> Result<(), LinkError> {
+        let (operation, object, interface, result) = match change {
+            Change::AddRoute(at, subnet) => (
+                "add route to",
+                subnet.to_string(),
+                at,
+                self.add_route(at, subnet).await,
+            ),
+            Change::Carry(at, address) => (
+                "add address",
+                address.to_string(),
+                at,
+                self.carry(at, address).await,
+            ),
+            Change::PutDown(at, address) => {
+                let message = message(at, address);
+                let result = self.0.address().del(message).execute().await;
+                (
+                    "remove address",
+                    address.to_string(),
+                    at,
+                    gone(result, libc::EADDRNOTAVAIL),
+                )
+            }
+            Change::RemoveRoute(at, subnet) => {
+                let result = self.0.route().del(route(at, subnet)).execute().await;
+                (
+                    "remove route to",
+                    subnet.to_string(),
+                    at,
+                    gone(result, libc::ESRCH),
+                )
+            }
+        };
+        // An interface that is gone has taken all of it along.
+        let object = format!("{object} on interface {interface}");
+        gone(result, libc::ENODEV).map_err(links::change(operation, &object))
+    }
+
+    async fn carry(&self, at: u32, address: IpAddr) -> Result<(), rtnetlink::Error> {
+        let mut request = self.0.address().add(at, address, length(address)).replace();
+        *request.message_mut() = message(at, address);
+        request.execute().await
+    }
+
+    async fn add_route(&self, at: u32, subnet: IpNet) -> Result<(), rtnetlink::Error> {
+        self.0.route().add(route(at, subnet)).replace().execute().await
+    }
+}
+
+/// By itself, not with its subnet's length: then it is never the first of its subnet, which would take the node's own
+/// addresses along when it goes (net/ipv4/devinet.c, __inet_del_ifa).
+fn message(at: u32, address: IpAddr) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = match address {
+        IpAddr::V4(_) => netlink_packet_route::AddressFamily::Inet,
+        IpAddr::V6(_) => netlink_packet_route::AddressFamily::Inet6,
+    };
+    message.header.prefix_len = length(address);
+    message.header.index = at;
+    let mut life = CacheInfo::default();
+    life.ifa_valid = LIFE_S;
+    // Deprecated from the start: the node's own connections do not leave from it.
+    life.ifa_preferred = 0;
+    // Duplicate address detection would delay a takeover, and fail while the previous holder still has the address.
+    let mut flags = AddressFlags::Noprefixroute;
+    flags.set(AddressFlags::Nodad, address.is_ipv6());
+    message.attributes = vec![
+        AddressAttribute::Local(address),
+        AddressAttribute::Address(address),
+        AddressAttribute::Flags(flags),
+        AddressAttribute::CacheInfo(life),
+        AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL)),
+    ];
+    message
+}
+
+const fn length(address: IpAddr) -> u8 {
+    match address {
+        IpAddr::V4(_) => 32,
+        IpAddr::V6(_) => 128,
+    }
+}
+
+fn route(at: u32, subnet: IpNet) -> RouteMessage {
+    let mut route = match subnet {
+        IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .scope(RouteScope::Link)
+            .build(),
+        IpNet::V6(subnet) => RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .build(),
+    };
+    route.header.protocol = RouteProtocol::Other(PROTOCOL);
+    route
+        .attributes
+        .extend([RouteAttribute::Oif(at), RouteAttribute::Priority(METRIC)]);
+    route
+}
+
+/// Those of ingress addresses, told by their metric: other routes of ours lead to containers.
+fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
+    let length = message.header.destination_prefix_length;
+    let is_ours = message.header.protocol == RouteProtocol::Other(PROTOCOL)
+        && message.header.kind == RouteType::Unicast
+        && message.attributes.contains(&RouteAttribute::Priority(METRIC));
+    let (mut at, mut subnet) = (None, None);
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Oif(index) => at = Some(*index),
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => subnet = Some(IpAddr::V4(*address)),
+            RouteAttribute::Destination(RouteAddress::Inet6(address)) => subnet = Some(IpAddr::V6(*address)),
+            _ => {}
+        }
+    }
+    is_ours.then_some((at?, IpNet::new(subnet?, length).ok()?))
+}
+
+fn gone(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
+    match result {
+        Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -code => Ok(()),
+        result => result,
+    }
+}

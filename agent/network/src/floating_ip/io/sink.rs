@@ -1,0 +1,178 @@
+//! Reacts at once when another node dies or this node takes over an ingress address: updates the kernel's maps and sends ARP. Also
+//! decides whether this node may hold an address. For that, the interface needs a carrier. In a two-node swarm, the router must also
+//! have answered recently.
+//!
+//! This code runs on the probe thread, so it must never block. Each map update is one system call, and the raw socket drops packets
+//! that it cannot send. Errors are queued for the log of `caretaker.rs`, and are dropped if the queue is full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::Liveness;
+use skep_failover::io::clock::monotonic;
+use skep_failover::{Held, Sink};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::core::floating_ips::Interface;
+use crate::floating_ip::LocalIngress;
+use crate::floating_ip::core::announce::{announcements, due};
+use crate::floating_ip::io::provider::{Lease, Leases};
+use crate::floating_ip::io::raw::RawSocket;
+use crate::floating_ip::io::router::Answers;
+
+/// The router is asked several times in this time.
+const ROUTER_SILENCE: Duration = Duration::from_millis(650);
+
+/// The sink of a node that is in a swarm.
+pub struct NodeSink {
+    pub liveness: Liveness,
+    pub socket: RawSocket,
+    pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
+    pub routers: watch::Receiver<Arc<Answers>>,
+    /// In words, for the log.
+    pub faults: mpsc::Sender<String>,
+    /// Addresses that this node holds.
+    pub announced: BTreeMap<u32, Announced>,
+    /// The leases of this node, for `provider.rs`.
+    pub leases: watch::Sender<Leases>,
+    /// Nodes whose kernel no longer forwards packets.
+    pub dead: BTreeSet<u32>,
+}
+
+/// How far a take-over has been told.
+#[derive(Debug, Clone, Copy)]
+pub struct Announced {
+    since: Instant,
+    times: usize,
+}
+
+impl Sink for NodeSink {
+    fn mark(&mut self, node: u32, alive: bool) {
+        if alive {
+            self.dead.remove(&node);
+        } else {
+            self.dead.insert(node);
+        }
+        if let Err(error) = self.liveness.mark(node, alive) {
+            self.fault(format!("node {node} not marked: {error}"));
+        }
+    }
+
+    fn silent(&mut self, node: u32) {
+        self.dead.remove(&node);
+        if let Err(error) = self.liveness.silent(node) {
+            self.fault(format!("node {node} not marked as silent: {error}"));
+        }
+    }
+
+    fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
+        let local_ingress = self.local_ingress.borrow().clone();
+        let Some(home) = local_ingress.homes.get(&index) else {
+            // The managers have removed it; the caretaker has told the kernel.
+            self.end_lease(index);
+            self.announced.remove(&index);
+            return;
+        };
+        match own_until_ns {
+            Some(until_ns) => self.renew_lease(index, home.address, until_ns),
+            None => self.end_lease(index),
+        }
+        let written = if home.awaits_provider(held, &self.dead) {
+            self.liveness.hold_in_transit(home.address, own_until_ns)
+        } else {
+            self.liveness.hold(home.address, held.holder, own_until_ns)
+        };
+        if let Err(error) = written {
+            self.fault(format!("holder of {} not told: {error}", home.address));
+        }
+        let Some(interface) = &home.interface else {
+            return;
+        };
+        if own_until_ns.is_none() {
+            self.announced.remove(&index);
+            return;
+        }
+        let now = Instant::now();
+        let told = self
+            .announced
+            .entry(index)
+            .or_insert(Announced { since: now, times: 0 });
+        let times = told.times;
+        // One announcement stands for all that are due by now.
+        while due(told.times).is_some_and(|after| told.since + after <= now) {
+            told.times += 1;
+        }
+        if told.times != times {
+            self.announce(&local_ingress, interface, home.address);
+        }
+    }
+
+    fn may_hold(&mut self, index: u32, alone: bool) -> bool {
+        let local_ingress = self.local_ingress.borrow();
+        let interface = local_ingress
+            .homes
+            .get(&index)
+            .and_then(|home| home.interface.as_ref());
+        let Some(interface) = interface.filter(|interface| interface.carrier) else {
+            return false;
+        };
+        let Some(router) = interface.router.filter(|_| alone) else {
+            return true;
+        };
+        let answers = self.routers.borrow();
+        let answered = answers.get(&(interface.index, router));
+        answered.is_some_and(|at| at.elapsed() < ROUTER_SILENCE)
+    }
+}
+
+impl NodeSink {
+    fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
+        // This clock is read first, so that a pause before the next line shortens the lease.
+        let now = Instant::now();
+        let expires = match monotonic() {
+            Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
+            Err(error) => return self.fault(format!("cannot read the clock: {error}")),
+        };
+        self.leases.send_if_modified(|leases| {
+            let old = leases.get(&index).copied();
+            let acquired = old.map_or(now, |old| old.acquired);
+            leases.insert(
+                index,
+                Lease {
+                    address,
+                    acquired,
+                    expires,
+                },
+            );
+            // Readers wait only for a lease that is missing or has expired.
+            old.is_none_or(|old| old.expires <= Instant::now())
+        });
+    }
+
+    fn end_lease(&self, index: u32) {
+        self.leases
+            .send_if_modified(|leases| leases.remove(&index).is_some());
+    }
+
+    fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: IpAddr) {
+        let Some(device) = local_ingress.devices.get(&interface.index) else {
+            return self.fault(format!(
+                "{address} not announced: interface {} is gone",
+                interface.name
+            ));
+        };
+        for frame in announcements(interface.mac, address) {
+            if let Err(error) = self.socket.send(device, &frame) {
+                self.fault(format!("{address} not announced: {error}"));
+            }
+        }
+    }
+
+    fn fault(&self, text: String) {
+        // A full queue already holds what is wrong.
+        drop(self.faults.try_send(text));
+    }
+}

@@ -1,0 +1,103 @@
+//! Removes finished and idle connections from the flow tables, makes room in a full table, and reads the numbers for `skep net flows`.
+//! The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
+//!
+//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the busy keeper task.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::{Datapath, FlowTables, FlowUsage};
+use skep_host::causes::chain;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+
+use crate::NetworkError;
+use crate::core::crowding::Crowding;
+use crate::core::problems::Problem;
+
+/// How often finished flows are removed from the table.
+const PERIOD: Duration = Duration::from_secs(10);
+/// How often the collector checks whether the table is full and needs room.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Runs forever, removing finished and idle flows and making room in a full table. Sets `warning` while the table is nearly full.
+pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
+    let mut crowding = Crowding::default();
+    let is_under_pressure = || {
+        let pressed = Datapath::now().and_then(|now| tables.is_under_pressure(now));
+        pressed
+            .inspect_err(|error| tracing::warn!(error = %chain(error), "pressure on the flow table not read"))
+            .unwrap_or(false)
+    };
+    let mut pace = Pace::new();
+    loop {
+        pace.wait(is_under_pressure).await;
+        let collected = ask(&tables, |tables| {
+            let now = Datapath::now()?;
+            Ok((tables.collect(now)?, now))
+        });
+        match collected.await {
+            Ok((report, now)) => {
+                tracing::trace!(?report, "flows collected");
+                warning.send_replace(crowding.judge(&report, now));
+            }
+            Err(error) => tracing::warn!(error = %chain(&error), "flows not collected"),
+        }
+    }
+}
+
+/// Decides when flows are collected.
+struct Pace {
+    tick: Interval,
+    due: Instant,
+}
+
+impl Pace {
+    fn new() -> Pace {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let due = Instant::now();
+        Pace { tick, due }
+    }
+
+    /// Waits for [`PERIOD`], but returns earlier if `is_under_pressure` reports that the table is full.
+    async fn wait(&mut self, is_under_pressure: impl Fn() -> bool) {
+        loop {
+            let now = self.tick.tick().await;
+            if now + TICK / 2 >= self.due || is_under_pressure() {
+                self.due = now + PERIOD;
+                return;
+            }
+        }
+    }
+}
+
+pub async fn usage(tables: &Arc<FlowTables>) -> Result<FlowUsage, NetworkError> {
+    ask(tables, |tables| Ok(tables.usage()?)).await
+}
+
+async fn ask<T: Send + 'static>(
+    tables: &Arc<FlowTables>,
+    question: impl FnOnce(&FlowTables) -> Result<T, NetworkError> + Send + 'static,
+) -> Result<T, NetworkError> {
+    let tables = tables.clone();
+    let answered = spawn_blocking(move || question(&tables)).await;
+    // The thread fails to answer only if the runtime is shutting down.
+    answered.map_err(|_| NetworkError::Stopped)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_table_does_not_wait_for_the_next_period() {
+        let (mut pace, began) = (Pace::new(), Instant::now());
+        for (is_under_pressure, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
+            pace.wait(|| is_under_pressure).await;
+            assert_eq!(began.elapsed().as_secs(), second);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come and go, so each process
+//! sends only its increments. Nothing is lost or counted twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skep_gateway::feed::{BOUNDS, Counted, Counts};
+
+mod metrics;
+
+/// What "the last minute" is.
+const MINUTE: Duration = Duration::from_secs(60);
+/// It goes on in steps of this length.
+const STEP: Duration = Duration::from_secs(5);
+/// Routers that are remembered. If there are more, those without a request in the last minute are forgotten, and new ones are not
+/// counted if that is not enough.
+const ROUTERS: usize = 10_000;
+
+/// Since the agent started.
+#[derive(Debug, Default)]
+pub struct Tally {
+    all: BTreeMap<Router, Counts>,
+    /// Of the last minute, oldest first, each with its beginning.
+    recent: VecDeque<(Duration, BTreeMap<Router, Counts>)>,
+}
+
+/// Both are empty for requests that no router takes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Router {
+    service: String,
+    name: String,
+}
+
+/// A router in `skep gateway stats`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Row {
+    pub router: String,
+    pub service: String,
+    /// Since the agent started.
+    pub requests: u64,
+    /// In the last minute, like all that follows.
+    pub requests_per_second: f64,
+    /// Of 1: answers from 500 on.
+    pub errors: f64,
+    /// Half of the requests took at most so many seconds. None: there was none.
+    pub p50: Option<f64>,
+    /// 99 of 100.
+    pub p99: Option<f64>,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+impl Tally {
+    /// `now`: time since the machine's start, here and in [`Tally::rows`].
+    pub fn add(&mut self, now: Duration, counted: Vec<Counted>) {
+        self.recent
+            .retain(|(start, _)| now.saturating_sub(*start) < MINUTE);
+        if self.all.len() >= ROUTERS {
+            let recent = &self.recent;
+            self.all
+                .retain(|router, _| recent.iter().any(|(_, routers)| routers.contains_key(router)));
+        }
+        let last = self.recent.back();
+        if last.is_none_or(|(start, _)| now.saturating_sub(*start) >= STEP) {
+            self.recent.push_back((now, BTreeMap::new()));
+        }
+        let Some((_, last)) = self.recent.back_mut() else {
+            return;
+        };
+        for one in counted {
+            let router = Router {
+                service: one.service,
+                name: one.router,
+            };
+            if self.all.len() < ROUTERS || self.all.contains_key(&router) {
+                last.entry(router.clone()).or_default().add(&one.counts);
+                self.all.entry(router).or_default().add(&one.counts);
+            }
+        }
+    }
+
+    /// By service and router.
+    pub fn rows(&self, now: Duration) -> Vec<Row> {
+        let mut minute: BTreeMap<&Router, Counts> = BTreeMap::new();
+        let recent = self.recent.iter();
+        let recent = recent.filter(|(start, _)| now.saturating_sub(*start) < MINUTE);
+        for (router, counts) in recent.flat_map(|(_, routers)| routers) {
+            minute.entry(router).or_default().add(counts);
+        }
+        let rows = self.all.iter().map(|(router, all)| {
+            let minute = minute.remove(router).unwrap_or_default();
+            row(router, all, &minute)
+        });
+        rows.collect()
+    }
+}
+
+fn row(router: &Router, all: &Counts, minute: &Counts) -> Row {
+    let requests = sum(&minute.answers) as f64;
+    Row {
+        router: router.name.clone(),
+        service: router.service.clone(),
+        requests: sum(&all.answers),
+        requests_per_second: requests / MINUTE.as_secs_f64(),
+        errors: minute.answers[4] as f64 / requests.max(1.0),
+        p50: quantile(minute, 0.5),
+        p99: quantile(minute, 0.99),
+        received_bytes: minute.received,
+        sent_bytes: minute.sent,
+    }
+}
+
+/// In seconds. As `histogram_quantile` of Prometheus: within a place of the histogram, durations are taken to be spread evenly, and
+/// none is longer than the last bound.
+fn quantile(counts: &Counts, share: f64) -> Option<f64> {
+    let total = sum(&counts.durations);
+    let wanted = share * total as f64;
+    let (mut before, mut lower) = (0.0, 0.0);
+    for (count, upper) in counts.durations.iter().zip(BOUNDS.map(seconds)) {
+        let count = *count as f64;
+        if count > 0.0 && before + count >= wanted {
+            return Some(lower + (upper - lower) * (wanted - before) / count);
+        }
+        (before, lower) = (before + count, upper);
+    }
+    (total > 0).then_some(lower)
+}
+
+/// The gateway's container is not trusted: no number of it may make the agent panic.
+fn sum(counts: &[u64]) -> u64 {
+    counts.iter().copied().fold(0, u64::saturating_add)
+}
+
+fn seconds(microseconds: u64) -> f64 {
+    microseconds as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! Tests the sums, the figures for the last minute, and the text for Prometheus.
+
+use skep_host::core::prometheus::Text;
+
+use super::*;
+
+fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Counted {
+    let mut counts = Counts {
+        answers,
+        sent: 100,
+        microseconds: 1500,
+        ..Counts::default()
+    };
+    for (place, count) in durations {
+        counts.durations[*place] = *count;
+    }
+    Counted {
+        router: router.into(),
+        service: "shop".into(),
+        counts,
+    }
+}
+
+#[test]
+fn reports_are_added_up_and_the_last_minute_goes_on() {
+    let at = Duration::from_secs;
+    let mut tally = Tally::default();
+    // Two workers, one of which takes over from the other.
+    tally.add(at(0), vec![counted("web", [0, 30, 0, 0, 0], &[(2, 30)])]);
+    tally.add(
+        at(1),
+        vec![
+            counted("web", [0, 0, 0, 0, 30], &[(2, 30)]),
+            counted("api", [0, 1, 0, 0, 0], &[(13, 1)]),
+        ],
+    );
+    let rows = tally.rows(at(59));
+    let [api, web] = &rows[..] else { panic!("{rows:?}") };
+    assert_eq!(
+        (web.requests, web.requests_per_second, web.errors, web.sent_bytes),
+        (60, 1.0, 0.5, 200)
+    );
+    // Between 2.5 and 5 ms.
+    assert_eq!((web.p50, web.p99), (Some(0.00375), Some(0.004975)));
+    assert_eq!(
+        (api.p50, api.p99),
+        (Some(10.0), Some(10.0)),
+        "longer than the last bound"
+    );
+
+    tally.add(at(60), Vec::new());
+    let web = &tally.rows(at(60))[1];
+    assert_eq!(
+        (web.requests, web.requests_per_second, web.errors, web.p50),
+        (60, 0.0, 0.0, None)
+    );
+}
+
+#[test]
+fn routers_that_are_long_gone_are_forgotten() {
+    let start = Duration::from_secs(1);
+    let mut tally = Tally::default();
+    tally.add(
+        start,
+        (0..ROUTERS)
+            .map(|number| counted(&number.to_string(), [0, 1, 0, 0, 0], &[]))
+            .collect(),
+    );
+    tally.add(start + MINUTE, vec![counted("new", [0, 1, 0, 0, 0], &[])]);
+    assert_eq!(tally.all.len(), 1);
+}
+
+#[test]
+fn prometheus_gets_counters_and_a_histogram() {
+    let mut tally = Tally::default();
+    tally.add(
+        Duration::ZERO,
+        vec![counted("a\"b", [0, 2, 0, 1, 0], &[(0, 1), (1, 1), (13, 1)])],
+    );
+    let mut text = Text::default();
+    tally.write(&mut text);
+    let text = text.finish();
+    let lines: Vec<&str> = text.lines().collect();
+    for line in [
+        "# TYPE skep_gateway_requests_total counter",
+        r#"skep_gateway_requests_total{router="a\"b",service="shop",code="2xx"} 2"#,
+        r#"skep_gateway_requests_total{router="a\"b",service="shop",code="4xx"} 1"#,
+        "# TYPE skep_gateway_request_duration_seconds histogram",
+        r#"skep_gateway_request_duration_seconds_bucket{router="a\"b",service="shop",le="0.001"} 1"#,
+        r#"skep_gateway_request_duration_seconds_bucket{router="a\"b",service="shop",le="10"} 2"#,
+        r#"skep_gateway_request_duration_seconds_bucket{router="a\"b",service="shop",le="+Inf"} 3"#,
+        r#"skep_gateway_request_duration_seconds_sum{router="a\"b",service="shop"} 0.0015"#,
+        r#"skep_gateway_request_duration_seconds_count{router="a\"b",service="shop"} 3"#,
+        r#"skep_gateway_request_bytes_total{router="a\"b",service="shop"} 0"#,
+        r#"skep_gateway_response_bytes_total{router="a\"b",service="shop"} 100"#,
+    ] {
+        assert!(lines.contains(&line), "{line} is not in\n{text}");
+    }
+}

@@ -1,0 +1,281 @@
+//! Builds the configuration (the *feed*) for this node's gateway. The feed lists the services that have routes, with their reachable
+//! tasks. If a label contains a host name, the feed has that host's addresses. The feed also says why a service is unreachable, for
+//! example "is on no overlay network".
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_gateway::feed::{Backend, Certificate, Challenge, Exposed, Feed, Host, Hosts};
+use skep_model::{HostItem, Items, OnHost, v4, v6};
+use skep_orchestrator::gateway::no_network;
+
+use crate::core::records::Local;
+
+/// `items`: with endpoints that nobody can reach marked as draining. `locals`: this node's endpoints, by Engine id.
+/// `None`: this node has no task of the gateway.
+pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
+    let gateway = items.gateways.values().next()?;
+    let reach = Reach {
+        items,
+        plugged: plugged(items, &gateway.service_id, locals),
+        endpoints: endpoints(items),
+    };
+    let services = items.exposed.values().map(|service| {
+        let (id, network) = (service.service_id.as_str(), service.network_id.as_str());
+        let (tasks, obstacle) = match &service.on_host {
+            Some(on_host) => (on_nodes(on_host), on_host.obstacle.clone()),
+            None => (reach.tasks(id, network), reach.obstacle(&service.name, network)),
+        };
+        Exposed {
+            id: service.service_id.clone(),
+            name: service.name.clone(),
+            stack: service.stack.clone(),
+            labels: service.labels.clone(),
+            hosts: reach.hosts(&service.hosts),
+            bound_middlewares: service.bound_middlewares.clone(),
+            bound_load_balancers: service.bound_load_balancers.clone(),
+            tasks: if obstacle.is_empty() { tasks } else { Vec::new() },
+            vip: reach.vip(id, network),
+            obstacle,
+        }
+    });
+    Some(Feed {
+        settings: gateway.labels.clone(),
+        hosts: reach.hosts(&gateway.hosts),
+        services: services.collect(),
+        certificates: items
+            .certificates
+            .values()
+            .map(|certificate| Certificate {
+                name: certificate.name.clone(),
+                pem: String::from_utf8_lossy(&certificate.pem).into_owned(),
+            })
+            .collect(),
+        challenges: items
+            .challenges
+            .values()
+            .map(|challenge| Challenge {
+                domain: challenge.domain.clone(),
+                token: challenge
+                    .authorization
+                    .split('.')
+                    .next()
+                    .unwrap_or_default()
+                    .to_string(),
+                authorization: challenge.authorization.clone(),
+            })
+            .collect(),
+    })
+}
+
+/// What the gateway of this node can reach.
+struct Reach<'a> {
+    items: &'a Items,
+    plugged: BTreeSet<&'a str>,
+    endpoints: BTreeMap<(&'a str, &'a str), Vec<Backend>>,
+}
+
+impl Reach<'_> {
+    fn tasks(&self, id: &str, network: &str) -> Vec<Backend> {
+        self.endpoints.get(&(id, network)).cloned().unwrap_or_default()
+    }
+
+    fn vip(&self, id: &str, network: &str) -> Option<IpAddr> {
+        let service = self.items.services.get(&format!("{network}/{id}"))?;
+        v4(&service.vips).map(Into::into)
+    }
+
+    /// Why the gateway does not reach a service on this network; empty: it does.
+    fn obstacle(&self, name: &str, network: &str) -> String {
+        if self.plugged.contains(network) {
+            return String::new();
+        }
+        if network.is_empty() {
+            return no_network(name);
+        }
+        match self.items.networks.get(network) {
+            Some(network) => format!("the gateway is about to join network {}", network.name),
+            None => format!("no address is left for the gateway on the network of service {name}"),
+        }
+    }
+
+    fn hosts(&self, hosts: &BTreeMap<String, HostItem>) -> Hosts {
+        let hosts = hosts.iter();
+        hosts
+            .map(|(name, host)| (name.clone(), self.host(host)))
+            .collect()
+    }
+
+    fn host(&self, host: &HostItem) -> Host {
+        let network = host.network_id.as_str();
+        let addresses = host.ids.iter().flat_map(|id| match self.vip(id, network) {
+            Some(vip) => vec![vip],
+            None => self.tasks(id, network).iter().map(|task| task.address).collect(),
+        });
+        let addresses: Vec<IpAddr> = addresses.collect();
+        let mut obstacle = host.obstacle.clone();
+        if obstacle.is_empty() {
+            obstacle = self.obstacle(&host.meant, network);
+        }
+        if obstacle.is_empty() && addresses.is_empty() {
+            obstacle = format!("no task of {} runs", host.meant);
+        }
+        Host {
+            meant: host.meant.clone(),
+            addresses,
+            obstacle,
+        }
+    }
+}
+
+/// Networks that a container of the gateway is on.
+fn plugged<'a>(items: &'a Items, gateway: &str, locals: &'a BTreeMap<String, Local>) -> BTreeSet<&'a str> {
+    let locals = locals.values();
+    let locals: BTreeSet<_> = locals
+        .map(|local| (local.network_id.as_str(), Some(local.address)))
+        .collect();
+    let tasks = items.tasks.values().filter(|task| task.service_id == gateway);
+    tasks
+        .flat_map(|task| &task.networks)
+        .filter(|network| locals.contains(&(network.network_id.as_str(), v4(&network.addresses))))
+        .map(|network| network.network_id.as_str())
+        .collect()
+}
+
+/// Tasks and plain containers that take new requests, by the id of their service or attachment, and by network.
+fn endpoints(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
+    let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
+    for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
+        let address = v4(&endpoint.addresses).map(Into::into);
+        let Some(address) = address.or_else(|| v6(&endpoint.addresses).map(Into::into)) else {
+            continue;
+        };
+        let id = match endpoint.service_id.as_str() {
+            "" => endpoint.id.as_str(),
+            service => service,
+        };
+        all.entry((id, endpoint.network_id.as_str()))
+            .or_default()
+            .push(Backend {
+                task_id: endpoint.id.clone(),
+                address,
+            });
+    }
+    all
+}
+
+fn on_nodes(on_host: &OnHost) -> Vec<Backend> {
+    let tasks = on_host.tasks.iter().map(|task| Backend {
+        task_id: task.task_id.clone(),
+        address: task.address.ip(),
+    });
+    tasks.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::path::PathBuf;
+
+    use skep_model::*;
+
+    use super::*;
+
+    fn items() -> Items {
+        let address = |last| Address::from(std::net::IpAddr::from([10, 0, 1, last]));
+        let mut items = Items::of(GatewayItem {
+            service_id: "gate".into(),
+            labels: Labels::from([("skep.gateway.email".into(), "ops@example.com".into())]),
+            hosts: BTreeMap::from([(
+                "auth".into(),
+                HostItem {
+                    network_id: "app".into(),
+                    ids: vec!["web".into()],
+                    meant: "shop_web".into(),
+                    obstacle: String::new(),
+                },
+            )]),
+        });
+        items.put(ExposedItem {
+            service_id: "web".into(),
+            name: "shop_web".into(),
+            labels: Labels::from([("traefik.enable".into(), "true".into())]),
+            network_id: "app".into(),
+            ..ExposedItem::default()
+        });
+        items.put(TaskItem {
+            id: "gate.1".into(),
+            service_id: "gate".into(),
+            networks: vec![NetworkAttachment {
+                network_id: "app".into(),
+                addresses: vec![address(9)],
+                ..NetworkAttachment::default()
+            }],
+            ..TaskItem::default()
+        });
+        for (id, last, draining) in [("web.1", 3, false), ("web.2", 4, true)] {
+            items.put(EndpointItem {
+                id: id.into(),
+                network_id: "app".into(),
+                service_id: "web".into(),
+                addresses: vec![address(last)],
+                draining,
+                ..EndpointItem::default()
+            });
+        }
+        items
+    }
+
+    fn plugged() -> BTreeMap<String, Local> {
+        let local = Local {
+            alias_index: None,
+            network_id: "app".into(),
+            vni: 4097,
+            address: Ipv4Addr::new(10, 0, 1, 9),
+            address_v6: None,
+            ifindex: 7,
+            container: 1,
+            namespace: PathBuf::new(),
+            internal: false,
+            ports: Vec::new(),
+        };
+        BTreeMap::from([("endpoint".to_string(), local)])
+    }
+
+    #[test]
+    fn tasks_that_leave_get_no_new_requests() {
+        let feed = told(&items(), &plugged()).unwrap();
+        let service = &feed.services[0];
+        assert_eq!(
+            (service.name.as_str(), service.obstacle.as_str()),
+            ("shop_web", "")
+        );
+        let tasks: Vec<&str> = service.tasks.iter().map(|task| task.task_id.as_str()).collect();
+        assert_eq!(tasks, ["web.1"]);
+        assert_eq!(feed.settings["skep.gateway.email"], "ops@example.com");
+    }
+
+    /// Packets to a network that the container is not on yet would leave the node.
+    #[test]
+    fn no_task_is_told_before_the_gateway_is_on_its_network() {
+        let feed = told(&items(), &BTreeMap::new()).unwrap();
+        assert!(feed.services[0].tasks.is_empty());
+        assert!(!feed.services[0].obstacle.is_empty());
+        assert!(!feed.hosts["auth"].obstacle.is_empty());
+    }
+
+    #[test]
+    fn a_host_name_leads_to_the_virtual_ip_or_else_to_the_tasks() {
+        let addresses = |items: &Items| told(items, &plugged()).unwrap().hosts["auth"].addresses.clone();
+        let mut items = items();
+        assert_eq!(addresses(&items), [IpAddr::from([10, 0, 1, 3])]);
+        let vip = IpAddr::from([10, 0, 1, 2]);
+        items.put(ServiceItem {
+            service_id: "web".into(),
+            network_id: "app".into(),
+            vips: vec![vip.into()],
+            ..ServiceItem::default()
+        });
+        assert_eq!(addresses(&items), [vip]);
+    }
+}

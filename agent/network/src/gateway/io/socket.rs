@@ -1,0 +1,167 @@
+//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The whole feed is sent on connect and
+//! after each change, as length-prefixed JSON. The gateway acknowledges each applied message with one line, and sends its counters in
+//! further lines.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::{FileError, next_connection, or_empty};
+use skep_docker::gateway_files::GatewayFiles;
+use skep_failover::io::clock::monotonic;
+use skep_gateway::feed::{Feed, Word};
+use skep_host::causes::chain;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, block_in_place};
+use tokio::time::{sleep, timeout};
+
+use crate::gateway::core::tally::Tally;
+
+/// Processes that are told at a time: while one takes over from another there are two for each container.
+const CLIENTS: usize = 16;
+/// A process that takes no message for so long has stopped.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// Changes come in bursts.
+const GATHER: Duration = Duration::from_millis(10);
+const RETRY: Duration = Duration::from_secs(5);
+/// A line of the gateway, in bytes. It has 10,000 routers in a fifth of this.
+const LONGEST: usize = 16 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum SocketError {
+    #[error(transparent)]
+    Files(#[from] FileError),
+    #[error("listen on {path}")]
+    Listen { path: PathBuf, source: io::Error },
+}
+
+/// Serves the socket while this node has a task of the gateway.
+pub async fn run(
+    files: GatewayFiles,
+    mut told: watch::Receiver<Option<Arc<Feed>>>,
+    tally: watch::Sender<Tally>,
+) {
+    loop {
+        if told.wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        if let Err(error) = serve(&files, told.clone(), &tally).await {
+            tracing::warn!(error = %chain(&error), "the gateway of this node hears of no change");
+            sleep(RETRY).await;
+        }
+    }
+}
+
+async fn serve(
+    files: &GatewayFiles,
+    mut told: watch::Receiver<Option<Arc<Feed>>>,
+    tally: &watch::Sender<Tally>,
+) -> Result<(), SocketError> {
+    block_in_place(|| files.prepare())?;
+    let path = files.socket();
+    let listener = block_in_place(|| listen(&path)).map_err(|source| SocketError::Listen { path, source })?;
+    let mut clients = JoinSet::new();
+    let news = told.clone();
+    loop {
+        tokio::select! {
+            stream = next_connection(&listener) => {
+                if clients.len() < CLIENTS {
+                    clients.spawn(tell(stream, news.clone(), tally.clone()));
+                } else {
+                    tracing::warn!("too many processes ask what the gateway is told");
+                }
+            }
+            Some(_) = clients.join_next() => {}
+            gone = told.wait_for(Option::is_none) => {
+                // The node has no gateway any more, or its network ends.
+                drop(gone);
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn listen(path: &PathBuf) -> io::Result<UnixListener> {
+    or_empty(std::fs::remove_file(path))?;
+    let listener = UnixListener::bind(path)?;
+    // The gateway is not root. Others do not get into the folder.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
+    Ok(listener)
+}
+
+/// Tells one process of the gateway all it needs, and hears what it has counted.
+async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, tally: watch::Sender<Tally>) {
+    let (reader, writer) = stream.into_split();
+    let mut client = Client {
+        reader: BufReader::new(reader),
+        line: Vec::new(),
+        writer,
+        tally,
+    };
+    loop {
+        let Some(feed) = told.borrow_and_update().clone() else {
+            return;
+        };
+        match timeout(DEADLINE, client.send(&feed)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                return tracing::debug!(error = %chain(&error), "a process of the gateway has gone");
+            }
+            Err(_) => return tracing::warn!("a process of the gateway does not answer"),
+        }
+        loop {
+            tokio::select! {
+                changed = told.changed() => match changed {
+                    Ok(()) => break,
+                    Err(_) => return,
+                },
+                heard = client.hear() => if heard.is_err() { return },
+            }
+        }
+        sleep(GATHER).await;
+    }
+}
+
+struct Client {
+    reader: BufReader<OwnedReadHalf>,
+    /// The beginning of the next line.
+    line: Vec<u8>,
+    writer: OwnedWriteHalf,
+    tally: watch::Sender<Tally>,
+}
+
+impl Client {
+    /// Returns when the gateway works by it.
+    async fn send(&mut self, feed: &Feed) -> io::Result<()> {
+        let body = serde_json::to_vec(feed)?;
+        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+        self.writer.write_all(&length.to_be_bytes()).await?;
+        self.writer.write_all(&body).await?;
+        while !self.hear().await?.applied {}
+        Ok(())
+    }
+
+    /// The next word, whose counters are noted here. Nothing is lost if the caller stops waiting.
+    async fn hear(&mut self) -> io::Result<Word> {
+        let room = LONGEST.saturating_sub(self.line.len());
+        let mut reader = (&mut self.reader).take(room as u64);
+        reader.read_until(b'\n', &mut self.line).await?;
+        // Its last line is cut off if the process has gone.
+        if self.line.pop() != Some(b'\n') {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut word: Word = serde_json::from_slice(&self.line)?;
+        self.line.clear();
+        if !word.counted.is_empty() {
+            let counted = std::mem::take(&mut word.counted);
+            let now = monotonic()?;
+            self.tally.send_modify(|tally| tally.add(now, counted));
+        }
+        Ok(word)
+    }
+}

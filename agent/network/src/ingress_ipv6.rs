@@ -1,0 +1,139 @@
+//! Gives running containers an IPv6 address on the ingress network while their service accepts IPv6 clients. Warns about such services
+//! if they listen only on IPv4. `swarm/src/core/ingress_ipv6.rs` chooses the services and the addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use skep_common::publish::publish;
+use skep_host::causes::chain;
+use skep_model::Items;
+use skep_orchestrator::network::ingress_ipv6::derive;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::core::ingress_ipv6::{Backend, backends, ipv4_only, refuses_ipv6};
+use crate::core::links::Snapshot;
+use crate::core::ports::Port;
+use crate::core::problems::{Problem, Problems};
+use crate::core::records::Local;
+use crate::io::links::Links;
+use crate::io::sandbox;
+
+/// A server may open its ports long after its container has started.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Socket tables can be large, so a check is followed by a pause of this many times its duration.
+const PAUSE_FACTOR: u32 = 20;
+
+/// The namespace and the target ports of one local task of each service, by the service's name.
+type Samples = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
+
+pub struct IngressIpv6 {
+    /// Whether an endpoint has its derived address, by interface index. `None` means that the state is unknown.
+    configured: BTreeMap<u32, Option<bool>>,
+    samples: watch::Sender<Samples>,
+    warnings: watch::Receiver<Vec<Problem>>,
+    _checker: AbortOnDropHandle<()>,
+}
+
+impl IngressIpv6 {
+    /// The `existing` endpoints may have got their address from an earlier agent.
+    pub fn new(existing: &BTreeMap<String, Local>) -> Self {
+        let samples = watch::Sender::default();
+        let (sender, warnings) = watch::channel(Vec::new());
+        let checker = tokio::spawn(check_listeners(samples.subscribe(), sender));
+        Self {
+            configured: existing.values().map(|local| (local.ifindex, None)).collect(),
+            samples,
+            warnings,
+            _checker: AbortOnDropHandle::new(checker),
+        }
+    }
+
+    /// Adds and removes addresses, and returns `locals` with them. The data plane must be updated afterwards, so that no client reaches
+    /// a new task before the task has its address.
+    pub async fn sync(
+        &mut self,
+        items: &Items,
+        locals: &BTreeMap<String, Local>,
+        links: &Links,
+        snapshot: &Snapshot,
+        problems: &mut Problems,
+    ) -> BTreeMap<String, Local> {
+        // Docker disables IPv6 on a container's interface before it sets the interface up.
+        let running = snapshot.links.iter().filter(|link| link.running);
+        let running: BTreeSet<u32> = running.map(|link| link.index).collect();
+        self.configured.retain(|ifindex, _| running.contains(ifindex));
+        let mut samples = Samples::new();
+        for backend in backends(items, locals) {
+            if !running.contains(&backend.local.ifindex) {
+                continue;
+            }
+            let name = &backend.service.service_name;
+            let enabled = backend.service.has_ipv6 && !backend.disables_ipv6();
+            if enabled {
+                let sample = || (backend.local.namespace.clone(), backend.target_ports());
+                samples.entry(name.clone()).or_insert_with(sample);
+            } else if backend.service.has_ipv6 {
+                problems.push(refuses_ipv6(name, "has the sysctl disable_ipv6"));
+            }
+            if backend.local.address_v6.is_none() {
+                problems.extend(self.configure(&backend, enabled, links).await.err());
+            }
+        }
+        if !samples.is_empty() {
+            problems.extend(self.warnings.borrow().clone());
+        }
+        publish(&self.samples, samples);
+        let mut locals = locals.clone();
+        for local in locals.values_mut() {
+            if self.configured.get(&local.ifindex) == Some(&Some(true)) {
+                local.address_v6 = Some(derive(local.address));
+            }
+        }
+        locals
+    }
+
+    async fn configure(&mut self, backend: &Backend<'_>, enabled: bool, links: &Links) -> Result<(), String> {
+        let state = self
+            .configured
+            .entry(backend.local.ifindex)
+            .or_insert(Some(false));
+        if *state == Some(enabled) {
+            return Ok(());
+        }
+        let result = links.set_ingress_ipv6(backend.local, enabled).await;
+        *state = result.is_ok().then_some(enabled);
+        match result {
+            Err(error) if sandbox::is_there(&backend.local.namespace) => {
+                let name = &backend.service.service_name;
+                Err(format!(
+                    "cannot configure IPv6 in a task of service {name}: {}",
+                    chain(&error)
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn check_listeners(mut samples: watch::Receiver<Samples>, warnings: watch::Sender<Vec<Problem>>) {
+    loop {
+        let start = Instant::now();
+        let current = samples.borrow_and_update().clone();
+        let mut found = Vec::new();
+        for (service, (namespace, ports)) in current {
+            match sandbox::ipv4_only_ports(&namespace, &ports) {
+                Ok(ports) => found.extend(ipv4_only(&service, &ports)),
+                Err(_) if !sandbox::is_there(&namespace) => {}
+                Err(error) => tracing::warn!(service, error = %chain(&error), "cannot list a task's sockets"),
+            }
+        }
+        warnings.send_replace(found);
+        sleep((start.elapsed() * PAUSE_FACTOR).min(CHECK_INTERVAL)).await;
+        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, samples.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The inputs of the node's network: fixed settings and the changing desired state.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_docker::engine::Engine;
+use skep_docker::gateway_files::GatewayFiles;
+use skep_ebpf_loader::Hook;
+use skep_manager::Identity;
+use skep_model::Items;
+use tokio::sync::watch;
+
+/// The settings that stay the same while the node is in its swarm.
+#[derive(Debug, Clone)]
+pub struct NetworkConfig {
+    /// Folder for files that must survive a reboot.
+    pub state_dir: PathBuf,
+    /// The folder for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard control sockets.
+    pub run_dir: PathBuf,
+    /// This node's directory for pinned eBPF objects, on a bpffs.
+    pub pin_dir: PathBuf,
+    pub engine: Engine,
+    pub gateway: GatewayFiles,
+    /// The source address of this node's VXLAN packets. Behind NAT, this is the local address.
+    pub data_path_address: IpAddr,
+    pub self_index: u32,
+    /// Whether the node has just joined.
+    pub is_new: bool,
+    /// The UDP port of VXLAN. The default is 4789.
+    pub data_path_port: u16,
+    /// How the eBPF programs are attached to interfaces.
+    pub hook: Hook,
+    /// This node's memory in bytes. It sets the size of the flow tables.
+    pub memory: u64,
+    /// The program that moves ingress addresses through a cloud provider's API.
+    pub ingress_hook: Option<PathBuf>,
+    /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS over TLS.
+    pub identity: watch::Receiver<Identity>,
+}
+
+/// The wanted state of the network, made from [`skep_model::desired::Desired`].
+#[derive(Debug, Clone, Default)]
+pub struct Feed {
+    pub items: Arc<Items>,
+    /// Raft index of `items`.
+    pub index: u64,
+    /// The hashes of this node's ended tasks. `items` may still list these tasks.
+    pub ended: Arc<BTreeSet<u64>>,
+}

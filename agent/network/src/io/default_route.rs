@@ -1,0 +1,60 @@
+//! Gives a task an IPv6 default route through each of its networks that has IPv6 and is not internal.
+//!
+//! Docker adds a placeholder route when the task's interface is ready. The placeholder is replaced once, so a default route that the
+//! task has deleted (the kill switch of a VPN) does not come back when the agent restarts.
+
+use std::net::Ipv6Addr;
+
+use futures_util::TryStreamExt;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use rtnetlink::{RouteMessageBuilder, new_connection};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::core::records::{Local, route_placeholder};
+use crate::io::links::{LinkError, change};
+use crate::io::{namespace, sandbox};
+
+/// Higher than the kernel's default of 1024, so that a default route of the task itself wins. Each endpoint adds its interface index.
+const METRIC: u32 = 1 << 20;
+
+/// Returns `false` if the namespace or the placeholder does not exist.
+///
+/// # Errors
+/// When the kernel refuses a request. The placeholder then stays.
+pub async fn replace_placeholder(local: &Local) -> Result<bool, LinkError> {
+    let path = &local.namespace;
+    let address = route_placeholder(local.address);
+    if !sandbox::is_there(path) {
+        return Ok(false);
+    }
+    let (connection, handle, _) = namespace::inside(path, new_connection)?.map_err(LinkError::Open)?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let routes = handle
+        .route()
+        .get(RouteMessageBuilder::<Ipv6Addr>::new().build())
+        .execute();
+    let routes: Vec<RouteMessage> = routes.try_collect().await.map_err(change("list", "routes"))?;
+    let destination = RouteAttribute::Destination(RouteAddress::Inet6(address));
+    let Some(placeholder) = routes
+        .into_iter()
+        .find(|route| route.attributes.contains(&destination))
+    else {
+        return Ok(false);
+    };
+    let next_hop = placeholder
+        .attributes
+        .iter()
+        .filter(|attribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Oif(_)));
+    let mut default = RouteMessageBuilder::<Ipv6Addr>::new()
+        .priority(METRIC + local.ifindex)
+        .build();
+    default.attributes.extend(next_hop.cloned());
+    let add = handle.route().add(default).replace();
+    add.execute().await.map_err(change("add route to", "::/0"))?;
+    let delete = handle.route().del(placeholder);
+    delete
+        .execute()
+        .await
+        .map_err(change("delete route to", &address))?;
+    Ok(true)
+}

@@ -1,0 +1,228 @@
+//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD. `network/core/firewall.rs`
+//! defines the rules and chooses the chain. `network/lookout.rs` decides how often the rules are checked.
+//!
+//! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base chain of a hook (nft(8)).
+
+use std::io;
+use std::process::Output;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::core::firewall::{
+    Chain, bridged_rule, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
+};
+use crate::core::refusal::reason;
+use crate::io::sysctl;
+use crate::io::tool::ToolError;
+
+const IPV4: &str = "iptables";
+const IPV6: &str = "ip6tables";
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
+/// INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
+/// dockerd manages forwarding and sets a policy that blocks unwanted traffic.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn ensure() -> Result<bool, ToolError> {
+    let has_docker_chain = ensure_forward(IPV4).await?;
+    for chain in [Chain::Input, Chain::Output] {
+        if list(IPV4, chain)
+            .await?
+            .is_some_and(|rules| may_block(chain, &rules) && count(&rules) == 0)
+        {
+            add_to(IPV4, chain).await?;
+        }
+    }
+    if sysctl::is_forwarding_ipv6() {
+        ensure_forward(IPV6).await?;
+    }
+    Ok(has_docker_chain)
+}
+
+/// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on forwarding, so that the host does
+/// not become an open router. Docker 28 does the same.
+///
+/// With br_netfilter, the policy also applies to bridged frames, such as those of virtual machines. A rule keeps accepting them.
+///
+/// # Errors
+/// When ip6tables is missing or refuses.
+pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
+    let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
+    // The rule would load br_netfilter, and so start the filtering of bridged IPv4.
+    if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
+        let rule = bridged_rule();
+        if !has(IPV6, Chain::Forward, &rule).await? {
+            let operation = "add the rule that accepts bridged frames";
+            accepted(
+                IPV6,
+                operation,
+                run(IPV6, operation, &["-A", "FORWARD"], &rule).await?,
+            )?;
+        }
+    }
+    let operation = "set the FORWARD policy";
+    accepted(
+        IPV6,
+        operation,
+        run(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?,
+    )?;
+    ensure_forward(IPV6).await.map(drop)
+}
+
+async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
+    let Some(forward) = list(tool, Chain::Forward).await? else {
+        return Ok(false);
+    };
+    let chain = chain_for_rules(&forward);
+    if chain != Some(Chain::Forward) && count(&forward) > 0 {
+        remove_from(tool, Chain::Forward).await?;
+    }
+    match chain {
+        Some(Chain::Forward) if count(&forward) < Chain::Forward.rules().len() => {
+            add_to(tool, Chain::Forward).await?
+        }
+        Some(Chain::DockerUser) => {
+            let rules = list(tool, Chain::DockerUser).await?.unwrap_or_default();
+            if count(&rules) < Chain::DockerUser.rules().len() {
+                add_to(tool, Chain::DockerUser).await?;
+            }
+        }
+        _ => {}
+    }
+    Ok(chain == Some(Chain::DockerUser))
+}
+
+/// Removes Skep's rules from all chains.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn remove() -> Result<(), ToolError> {
+    for tool in [IPV4, IPV6] {
+        for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
+            if list(tool, chain).await?.is_some_and(|rules| count(&rules) > 0) {
+                remove_from(tool, chain).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Puts the rule that accepts passed connections at the top of DOCKER-USER or FORWARD, if packets can be stopped there.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn let_passed_through() -> Result<(), ToolError> {
+    let Some(chain) = list(IPV4, Chain::Forward)
+        .await?
+        .as_deref()
+        .and_then(chain_for_rules)
+    else {
+        return Ok(());
+    };
+    if list(IPV4, chain)
+        .await?
+        .is_none_or(|listed| is_passed_rule_first(&listed))
+    {
+        return Ok(());
+    }
+    stop_passed().await?;
+    let operation = "add the rule that accepts passed connections";
+    accepted(
+        IPV4,
+        operation,
+        run(IPV4, operation, &["-I", chain.name()], &passed_rule()).await?,
+    )
+}
+
+/// Removes the rule that accepts passed connections.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn stop_passed() -> Result<(), ToolError> {
+    let (rule, operation) = (passed_rule(), "remove the rule that accepts passed connections");
+    for chain in [Chain::DockerUser, Chain::Forward] {
+        while list(IPV4, chain).await?.is_some() && has(IPV4, chain, &rule).await? {
+            accepted(
+                IPV4,
+                operation,
+                run(IPV4, operation, &["-D", chain.name()], &rule).await?,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn count(rules: &str) -> usize {
+    rules.lines().filter(|line| is_own_rule(line)).count()
+}
+
+/// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with Docker's nftables backend).
+async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+    match run(tool, "list a chain", &["-S", chain.name()], &[]).await {
+        Ok(output) if output.status.success() => {
+            Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+        }
+        Ok(_) => Ok(None),
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
+    for rule in chain.rules() {
+        if !has(tool, chain, &rule).await? {
+            let operation = "add a rule that lets containers' packets pass";
+            accepted(
+                tool,
+                operation,
+                run(tool, operation, &["-I", chain.name()], &rule).await?,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
+    for rule in chain.rules() {
+        if has(tool, chain, &rule).await? {
+            let operation = "remove a rule that lets containers' packets pass";
+            accepted(
+                tool,
+                operation,
+                run(tool, operation, &["-D", chain.name()], &rule).await?,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+async fn has(tool: &'static str, chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
+    let output = run(tool, "check a rule", &["-C", chain.name()], rule).await?;
+    Ok(output.status.success())
+}
+
+fn accepted(tool: &'static str, operation: &'static str, output: Output) -> Result<(), ToolError> {
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = reason(&String::from_utf8_lossy(&output.stderr));
+    Err(ToolError::Refused(tool, operation, message))
+}
+
+async fn run(
+    tool: &'static str,
+    operation: &'static str,
+    head: &[&str],
+    rule: &[String],
+) -> Result<Output, ToolError> {
+    let mut command = Command::new(tool);
+    command.arg("--wait").args(head).args(rule).kill_on_drop(true);
+    let output = timeout(DEADLINE, command.output())
+        .await
+        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
+    output.map_err(|source| ToolError::Run(tool, operation, source))
+}

@@ -1,0 +1,39 @@
+//! Adds the IPv6 routes that lead replies from the outside back to containers.
+
+use std::net::Ipv6Addr;
+
+use netlink_packet_route::route::RouteProtocol;
+use rtnetlink::RouteMessageBuilder;
+
+use super::{LinkError, Links, change};
+use crate::core::fixed::PROTOCOL;
+use crate::core::links::Link;
+use crate::io::sysctl;
+
+impl Links {
+    /// Routes `address` to the container behind `link`. An interface that is gone is fine.
+    ///
+    /// # Errors
+    /// When the kernel refuses a change. The route comes last, so its absence shows that the call must be repeated.
+    pub async fn route_ipv6(&self, link: &Link, address: Ipv6Addr, mac: [u8; 6]) -> Result<(), LinkError> {
+        let result = async {
+            sysctl::route_ipv6(&link.name)?;
+            let neighbour = self.handle.neighbours().add(link.index, address.into());
+            let request = neighbour.link_layer_address(&mac).replace();
+            request
+                .execute()
+                .await
+                .map_err(change("add neighbour", &address))?;
+            let route = RouteMessageBuilder::<Ipv6Addr>::new()
+                .destination_prefix(address, 128)
+                .output_interface(link.index)
+                .protocol(RouteProtocol::Other(PROTOCOL));
+            let request = self.handle.route().add(route.build()).replace();
+            request.execute().await.map_err(change("add route to", &address))
+        };
+        match result.await {
+            Err(_) if self.named(&link.name).await?.is_none() => Ok(()),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Makes the VXLAN device and the kernel WireGuard devices of encrypted networks, when `network/tunnel.rs` needs them.
+//!
+//! The VXLAN device's socket is in a network namespace that has only the WireGuard devices, so packets have no other way in or out.
+
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+
+use rtnetlink::{LinkUnspec, LinkWireguard};
+use skep_ebpf_loader::TUNNEL_ADDRESSES;
+
+use super::{LinkError, Links, change};
+use crate::core::links::TUNNEL_NAME;
+use crate::io::namespace::Namespace;
+
+/// The prefix length of the subnet that holds all tunnel addresses.
+const PREFIX: u8 = 4;
+
+impl Links {
+    /// Makes the VXLAN device of encrypted networks in the tunnel's namespace (`inside`), and moves it to the node's namespace. Does
+    /// nothing if the device exists.
+    pub(super) async fn ensure_tunnel(&self, inside: &Links, port: u16) -> Result<(), LinkError> {
+        if self.named(TUNNEL_NAME).await?.is_some() {
+            return Ok(());
+        }
+
+        inside.remove(TUNNEL_NAME).await?;
+        inside.make_vxlan(TUNNEL_NAME, port).await?;
+        let index = inside.index_of(TUNNEL_NAME).await?;
+        // The device's socket stays in the namespace where the device was made.
+        let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
+        let change = LinkUnspec::new_with_index(index).setns_by_fd(node.as_raw_fd());
+        inside.set("move", TUNNEL_NAME, change.build()).await
+    }
+
+    /// Makes a kernel WireGuard device in the namespace `inside`. The device's encrypted packets use the routes of the node's
+    /// namespace, because the device is created from the node's namespace.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub async fn make_wireguard(&self, name: &str, inside: &Namespace) -> Result<(), LinkError> {
+        let device = LinkWireguard::new(name).setns_by_fd(inside.fd());
+        self.add(name, device.build()).await
+    }
+
+    /// Sets a WireGuard device's address and MTU. `self` must be connected to the tunnel's namespace.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
+        let index = self.index_of(name).await?;
+        let request = self.handle.address().add(index, address.into(), 32).replace();
+        request.execute().await.map_err(change("add address", &address))?;
+        let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+        self.set("set up", name, up).await
+    }
+
+    /// Routes all tunnel addresses through the named WireGuard device. `self` must be connected to the tunnel's namespace.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub async fn lead_through(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
+        let index = self.index_of(name).await?;
+        self.route_to(Ipv4Addr::from(TUNNEL_ADDRESSES), PREFIX, index, Some(address))
+            .await
+    }
+}

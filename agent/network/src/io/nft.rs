@@ -1,0 +1,172 @@
+//! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did not" and
+//! "nft refused to" come from here. The rules are in `network/core/firewall.rs` and `network/core/sandbox.rs`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::core::firewall::TABLE;
+use crate::core::refusal::reason;
+use crate::core::sandbox::UNTRACKED;
+use crate::core::{forwarding, questions, samples};
+use crate::io::tool::ToolError;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// Replaces Skep's nftables table in one transaction.
+///
+/// # Errors
+/// When nft is missing or refuses the script. The old table then stays in force.
+pub async fn apply(script: &str) -> Result<(), ToolError> {
+    run("replace table skep", &["-f", "-"], script).await
+}
+
+/// Whether Skep's nftables table exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn exists() -> Result<bool, ToolError> {
+    has_chain(["inet", TABLE, "skep_postrouting"]).await
+}
+
+/// Whether the table of passed ports exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_passing() -> Result<bool, ToolError> {
+    has_chain(["ip", forwarding::rules::TABLE, "skep_signs"]).await
+}
+
+/// Replaces or removes the table of passed ports.
+///
+/// # Errors
+/// When nft is missing or refuses the script. The old table then stays in force.
+pub async fn apply_passing(script: &str) -> Result<(), ToolError> {
+    run("replace table skep_passing", &["-f", "-"], script).await
+}
+
+async fn has_chain([family, table, chain]: [&str; 3]) -> Result<bool, ToolError> {
+    match run(
+        "look for Skep's table",
+        &["list", "chain", family, table, chain],
+        "",
+    )
+    .await
+    {
+        Ok(()) => Ok(true),
+        Err(ToolError::Refused(..)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces or removes the table that limits the rate of DNS queries from outside.
+///
+/// # Errors
+/// When nft is missing or refuses the script. The old table then stays in force.
+pub async fn apply_questions(script: &str) -> Result<(), ToolError> {
+    run("replace table skep_dns", &["-f", "-"], script).await
+}
+
+/// Removes Skep's nftables tables if they exist.
+///
+/// # Errors
+/// When nft is missing or refuses the script.
+pub async fn remove() -> Result<(), ToolError> {
+    let questions = questions::script(&BTreeSet::new());
+    let script = format!("{questions}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    run("remove table skep", &["-f", "-"], &script).await
+}
+
+/// Turns off connection tracking inside the container whose network namespace is at the path `namespace`.
+///
+/// # Errors
+/// When the namespace is gone, nft is missing, or nft refuses the script.
+pub async fn untrack(namespace: &str) -> Result<(), ToolError> {
+    apply_inside(Path::new(namespace), "leave a container untracked", UNTRACKED).await
+}
+
+/// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
+///
+/// # Errors
+/// When nft is missing or refuses a rule.
+pub async fn check() -> Result<(), ToolError> {
+    for script in samples::scripts() {
+        run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
+    }
+    Ok(())
+}
+
+/// Runs a script in the network namespace of a container.
+///
+/// # Errors
+/// The same errors as for [`untrack`].
+pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
+    let mut nsenter = Command::new("nsenter");
+    nsenter.arg(format!("--net={}", namespace.display()));
+    nsenter.args(["nft", "-f", "-"]);
+    finish("nft", operation, nsenter, script).await
+}
+
+async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
+    let mut nft = Command::new("nft");
+    nft.args(arguments);
+    finish("nft", operation, nft, input).await
+}
+
+/// Runs `command` with `input` and a deadline. Errors name the program as `tool`.
+pub(super) async fn finish(
+    tool: &'static str,
+    operation: &'static str,
+    mut command: Command,
+    input: &str,
+) -> Result<(), ToolError> {
+    let run_error = |source| ToolError::Run(tool, operation, source);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(run_error)?;
+    let stdin = child.stdin.take();
+    let writing = async {
+        match stdin {
+            Some(mut stdin) => stdin.write_all(input.as_bytes()).await,
+            None => Ok(()),
+        }
+    };
+    let work = async { tokio::join!(writing, child.wait_with_output()) };
+    let (written, output) = timeout(DEADLINE, work)
+        .await
+        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
+    let output = output.map_err(run_error)?;
+    // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
+    if output.status.success() {
+        return written.map_err(run_error);
+    }
+    let printed = String::from_utf8_lossy(&output.stderr);
+    tracing::debug!(operation, %printed, "{tool} refused");
+    let message = reason(&printed);
+    Err(ToolError::Refused(tool, operation, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refusal_is_told_although_the_rules_were_not_read() {
+        let mut refuses = Command::new("sh");
+        refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
+        let more_than_a_pipe_holds = "#".repeat(2 << 20);
+        let error = finish("nft", "check", refuses, &more_than_a_pipe_holds)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("no such word"), "{error}");
+    }
+}

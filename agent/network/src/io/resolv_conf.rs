@@ -1,0 +1,65 @@
+//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`, `/etc/resolv.conf` or
+//! systemd-resolved. `core/resolv.rs` handles the resolv.conf of containers.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use skep_common::{FileContext, FileError, if_found};
+use skep_model::DnsConfig;
+
+use crate::core::resolv_conf;
+
+const DAEMON_JSON: &str = "/etc/docker/daemon.json";
+const DNS_PORT: u16 = 53;
+const PATH: &str = "/etc/resolv.conf";
+/// The address of systemd-resolved's stub. If [`PATH`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
+const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
+
+/// The node's name servers, in order. Empty if there is no file.
+///
+/// # Errors
+/// When a file is there and cannot be read.
+pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
+    let configured: Vec<SocketAddr> = defaults()?
+        .nameservers
+        .iter()
+        .filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, DNS_PORT)))
+        .collect();
+    if !configured.is_empty() {
+        return Ok(configured);
+    }
+    let servers = read(PATH)?;
+    if matches!(servers[..], [only] if only.ip() == STUB) {
+        let behind = read(SYSTEMD_PATH)?;
+        if !behind.is_empty() {
+            return Ok(behind);
+        }
+    }
+    Ok(servers)
+}
+
+/// See [`resolv::defaults`].
+///
+/// # Errors
+/// When a file is there and cannot be read.
+pub fn defaults() -> Result<DnsConfig, FileError> {
+    Ok(resolv_conf::defaults(&text(PATH)?, &daemon_json()?))
+}
+
+/// The text of Docker's settings. Empty if there is no file.
+///
+/// # Errors
+/// When the file is there and cannot be read.
+pub fn daemon_json() -> Result<String, FileError> {
+    text(DAEMON_JSON)
+}
+
+fn read(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+    Ok(skep_dns::core::upstreams::upstreams(&text(path)?))
+}
+
+fn text(path: &'static str) -> Result<String, FileError> {
+    let text = if_found(fs::read_to_string(path)).on_file("read", path)?;
+    Ok(text.unwrap_or_default())
+}

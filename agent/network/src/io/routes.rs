@@ -1,0 +1,20 @@
+//! Runs `ip` to change the routing rules for replies to passed connections. `network/core/passing/rules.rs` has the commands.
+
+use tokio::process::Command;
+
+use crate::io::nft::finish;
+use crate::io::tool::ToolError;
+
+/// Runs all `commands`, also after one that the kernel refuses. Refusals are normal: a rule exists already, or a host is not in this
+/// host's network. Other hosts test the result, and pass no client's address to a host that cannot route the replies.
+///
+/// # Errors
+/// When `ip` cannot be run.
+pub async fn change(commands: &str) -> Result<(), ToolError> {
+    let mut ip = Command::new("ip");
+    ip.args(["-4", "-force", "-batch", "-"]);
+    match finish("ip", "change the routes of passed connections", ip, commands).await {
+        Err(ToolError::Refused(..)) => Ok(()),
+        result => result,
+    }
+}

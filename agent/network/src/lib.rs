@@ -1,0 +1,314 @@
+//! A node's network: overlays, the routing mesh, floating IPs, encryption, DNS and the firewall.
+//!
+//! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. It calls [`start()`]
+//! once the node is in a swarm. The desired state has four inputs: the node's assignments, the liveness of other nodes, the local
+//! endpoints and the host's interfaces. When one changes, `keeper.rs` computes the desired state again and applies the difference.
+//!
+//! - [`core`] computes the eBPF tables, DNS records and firewall rules, as pure functions.
+//! - [`io`] talks to rtnetlink, nftables, iptables and procfs.
+//! - [`driver`] is Docker's network driver, which connects containers to overlays.
+//! - [`floating_ip`] puts floating IPs on interfaces, and moves them in clouds.
+//! - [`gateway`] configures this node's HTTP gateway.
+//! - [`tunnel`] maintains the WireGuard devices of encrypted networks.
+//! - [`resolvers`] serves DNS inside containers, and [`reach`] tests the paths to other nodes.
+
+mod bridges;
+pub mod core;
+mod default_routes;
+pub mod driver;
+mod egress_ipv6;
+mod error;
+pub mod floating_ip;
+mod flow_routes;
+mod flows;
+pub mod gateway;
+mod ingress_ipv6;
+mod inputs;
+pub mod io;
+mod keeper;
+mod lookout;
+pub mod reach;
+mod remove;
+pub mod resolvers;
+mod start;
+pub mod tunnel;
+mod twins;
+mod watching;
+mod zones;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
+use skep_failover::{Held, Probe};
+use skep_model::Flow;
+use skep_orchestrator::network::zones::Answering;
+use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use driver::{Driver, DriverError};
+pub use error::NetworkError;
+pub use inputs::{Feed, NetworkConfig};
+pub use remove::{Leftover, take_twins_away};
+pub use start::start;
+
+use skep_docker::engine::Engine;
+use skep_host::causes::chain;
+
+use self::core::problems::Problem;
+use floating_ip::LocalIngress;
+use floating_ip::io::caretaker::Caretaker;
+use floating_ip::io::foreign::Finding;
+use floating_ip::io::provider;
+use gateway::core::tally::Tally;
+use io::driver_socket;
+use io::key_file::KeyFile;
+use io::namespace::Namespace;
+use keeper::{KeeperReports, Question};
+
+const DNS_PORT: u16 = 53;
+/// How many requests may be queued for the keeper task. When the queue is full, each sender waits until its own deadline.
+const QUEUE: usize = 64;
+
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from `run_dir`, or else `state_dir`.
+///
+/// # Errors
+/// When the socket or the driver's records cannot be made.
+pub async fn serve_driver(
+    state_dir: &Path,
+    run_dir: &Path,
+    plugin_dir: &Path,
+) -> Result<Driver, NetworkError> {
+    let driver = Driver::open(state_dir, run_dir).await?;
+    driver_socket::serve(plugin_dir, driver.clone())?;
+    Ok(driver)
+}
+
+/// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves it.
+///
+/// # Errors
+/// When the socket's file cannot be removed.
+pub fn withdraw_driver(plugin_dir: &Path) -> Result<(), NetworkError> {
+    Ok(driver_socket::withdraw(plugin_dir)?)
+}
+
+/// The handle of this node's running network.
+#[derive(Debug)]
+pub struct Network {
+    driver: Driver,
+    engine: Engine,
+    desired: watch::Receiver<Feed>,
+    told: KeeperReports,
+    questions: mpsc::Sender<Question>,
+    flows: Arc<FlowTables>,
+    dns: Mutex<Option<skep_dns::Server>>,
+    dns_counts: Arc<skep_dns::Counts>,
+    probe: Probe,
+    caretaker: Mutex<Option<Caretaker>>,
+    provider: Option<watch::Receiver<provider::Statuses>>,
+    finding: watch::Receiver<Finding>,
+    reach: watch::Receiver<Arc<reach::Report>>,
+    requests: watch::Receiver<Tally>,
+    tunnel: watch::Receiver<tunnel::State>,
+    renewals: mpsc::Sender<oneshot::Sender<bool>>,
+    namespace: Arc<Namespace>,
+    run_dir: PathBuf,
+    keys: KeyFile,
+    keeper: JoinHandle<()>,
+    /// Helper tasks, which end with the network.
+    helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
+    /// Each `skep flows` command receives the observed connections through this channel. `None` while no such command runs.
+    readers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
+    /// Held while a local Docker network is checked for clashes and created, so that no other network is created in between.
+    twin_turn: Mutex<()>,
+    /// Set when the node leaves its swarm.
+    leaves: AtomicBool,
+}
+
+impl Network {
+    /// The Raft index of the desired state that was last applied to the eBPF maps, the firewall and DNS.
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.told.applied.clone()
+    }
+
+    /// The network problems to show in this node's status message.
+    pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
+        self.told.problems.clone()
+    }
+
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
+    pub fn outage(&self) -> watch::Receiver<String> {
+        self.told.outage.clone()
+    }
+
+    /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes of several peers.
+    pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
+        self.probe.alive.clone()
+    }
+
+    /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never marks others as dead.
+    pub fn hears_nobody(&self) -> bool {
+        let (alive, troubles) = (
+            self.probe.alive.borrow().clone(),
+            self.probe.troubles.borrow().clone(),
+        );
+        let is_silent = |node| {
+            troubles
+                .get(node)
+                .is_some_and(|trouble| trouble.silence.is_some())
+        };
+        alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
+    }
+
+    /// A probe may arrive from an address other than its sender's known address. Returns these unexpected source addresses.
+    pub fn new_sources(&self) -> Vec<IpAddr> {
+        let troubles = self.probe.troubles.borrow();
+        troubles.values().filter_map(|trouble| trouble.source).collect()
+    }
+
+    /// The node that currently holds each ingress address, by the address's index.
+    pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
+        self.probe.held.clone()
+    }
+
+    /// The cloud provider's view of the addresses that this node holds. `None` without an ingress hook.
+    pub fn provider(&self) -> Option<watch::Receiver<provider::Statuses>> {
+        self.provider.clone()
+    }
+
+    /// The size in bytes of the largest IP packet that containers on other nodes can send here without fragmentation.
+    pub fn mtu(&self) -> watch::Receiver<u32> {
+        self.told.mtu.clone()
+    }
+
+    /// A test checks whether packets with another node's source address reach this node. Returns the result of that test.
+    pub fn finding(&self) -> watch::Receiver<Finding> {
+        self.finding.clone()
+    }
+
+    /// The results of the network tests between this node and other nodes.
+    pub fn reach(&self) -> watch::Receiver<Arc<reach::Report>> {
+        self.reach.clone()
+    }
+
+    /// The request counters of this node's gateway.
+    pub fn requests(&self) -> watch::Receiver<Tally> {
+        self.requests.clone()
+    }
+
+    /// The state of this node's tunnel for encrypted networks.
+    pub fn tunnel(&self) -> watch::Receiver<tunnel::State> {
+        self.tunnel.clone()
+    }
+
+    /// Begins to replace this node's WireGuard keys. Returns `false` if a replacement is already under way.
+    ///
+    /// # Errors
+    /// When the network has stopped.
+    pub async fn renew_keys(&self) -> Result<bool, NetworkError> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.renewals.send(answer).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        answered.await.map_err(|_| NetworkError::Stopped)
+    }
+
+    /// The interfaces to which this node adds ingress addresses when it takes them over.
+    pub fn local_ingress(&self) -> Arc<LocalIngress> {
+        self.told.local_ingress.borrow().clone()
+    }
+
+    /// Hands this node's ingress addresses to other nodes before a planned stop. Waits until `deadline` at most.
+    pub async fn hand_over_all(&self, deadline: Duration) {
+        self.probe.hand_over_all(deadline).await;
+    }
+
+    /// The number of packets that were dropped so far, by reason.
+    ///
+    /// # Errors
+    /// When the counters cannot be read.
+    pub async fn drops(&self) -> Result<Vec<(DropReason, u64)>, NetworkError> {
+        self.ask(Question::Drops).await?
+    }
+
+    /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that it cannot use.
+    ///
+    /// # Errors
+    /// When the network has stopped.
+    pub async fn answering(&self) -> Result<Answering, NetworkError> {
+        self.ask(Question::Answering).await
+    }
+
+    /// How full the flow tables are.
+    ///
+    /// # Errors
+    /// When the flow tables cannot be read.
+    pub async fn flow_usage(&self) -> Result<FlowUsage, NetworkError> {
+        flows::usage(&self.flows).await
+    }
+
+    /// Sends a request to the keeper task, and waits for the answer.
+    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, NetworkError> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.questions.send(question(answer)).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        answered.await.map_err(|_| NetworkError::Stopped)
+    }
+
+    /// Counters of the containers' DNS queries.
+    pub fn dns_counts(&self) -> Arc<skep_dns::Counts> {
+        Arc::clone(&self.dns_counts)
+    }
+
+    pub fn driver(&self) -> Driver {
+        self.driver.clone()
+    }
+
+    /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of Skep's objects in the kernel
+    /// and the Engine are removed. Without `remove`, these objects stay and keep forwarding packets.
+    ///
+    /// # Errors
+    /// [`NetworkError::Stopped`] on a second call. Otherwise the error lists what could not be removed; everything else is removed.
+    pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
+        let mut errors = Vec::new();
+        if remove {
+            // This flag keeps new local Docker networks (twins) from being created.
+            self.leaves.store(true, Ordering::Release);
+            let _turn = self.twin_turn.lock().await;
+            let taken = take_twins_away(&self.engine, &self.driver).await;
+            errors.extend(taken.err().map(Into::into));
+        }
+        // The helper tasks are stopped first, before the objects that they manage are removed.
+        for helper in self.helpers.lock().await.drain(..) {
+            helper.abort();
+            if let Err(error) = helper.await
+                && !error.is_cancelled()
+            {
+                tracing::error!(error = %chain(&error), "a task of the network");
+            }
+        }
+        if let Some(caretaker) = self.caretaker.lock().await.take() {
+            caretaker.stop(remove).await;
+        }
+        errors.extend(self.ask(|answer| Question::Stop { remove, answer }).await?);
+        if let Some(dns) = self.dns.lock().await.take() {
+            dns.stop().await;
+        }
+        if remove {
+            errors.extend(tunnel::end_all(&self.run_dir).await.err().map(Into::into));
+            errors.extend(self.namespace.remove().err().map(Into::into));
+            errors.extend(self.keys.remove().err().map(Into::into));
+        }
+        // The keeper task has answered the stop request, so it has no work left.
+        self.keeper.abort();
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(NetworkError::Incomplete(errors))
+        }
+    }
+}

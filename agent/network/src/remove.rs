@@ -1,0 +1,103 @@
+//! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the firewall, interfaces,
+//! ingress addresses, WireGuard keys and Docker's local networks. `daemon/leave.rs` removes containers and stored files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use skep_common::FileError;
+use skep_common::blocking::in_place;
+use skep_docker::engine::Engine;
+use skep_docker::engine::networks::TwinError;
+use skep_ebpf_loader::Datapath;
+
+use crate::core::fixed::NAMESPACE;
+use crate::core::floating_ips::Homes;
+use crate::floating_ip::core::carry::changes;
+use crate::floating_ip::io::anycast;
+use crate::floating_ip::io::interfaces::Interfaces;
+use crate::io::key_file::KeyFile;
+use crate::io::links::LinkError;
+use crate::io::namespace::Namespace;
+use crate::io::{firewalld, iptables, nft};
+use crate::{Driver, NetworkError, tunnel};
+
+/// The handles and folders that are needed to clean up a network that is not running.
+#[derive(Debug, Clone)]
+pub struct Leftover {
+    pub driver: Driver,
+    pub engine: Engine,
+    pub state_dir: PathBuf,
+    pub run_dir: PathBuf,
+    pub pin_dir: PathBuf,
+}
+
+impl Leftover {
+    /// Removes everything that is left of the network, without loading or starting anything. Continues after errors and returns them.
+    pub async fn remove(&self) -> Vec<NetworkError> {
+        let mut errors: Vec<NetworkError> = Vec::new();
+        errors.extend(
+            take_twins_away(&self.engine, &self.driver)
+                .await
+                .err()
+                .map(Into::into),
+        );
+        errors.extend(self.driver.unplug_all().await.err().map(Into::into));
+        errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
+        errors.extend(remove_host_objects(&self.driver).await);
+        errors.extend(put_addresses_down().await.err().map(Into::into));
+        errors.extend(tunnel::end_all(&self.run_dir).await.err().map(Into::into));
+        let namespace = remove_namespace(&self.run_dir.join(NAMESPACE));
+        errors.extend(namespace.err().map(Into::into));
+        errors.extend(KeyFile::new(&self.state_dir).remove().err().map(Into::into));
+        errors
+    }
+}
+
+/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names and subnets.
+///
+/// # Errors
+/// The last error that occurred. The other networks are still removed.
+pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
+    let mut result = Ok(());
+    for twin in engine.twins().await? {
+        let removed = engine.force_remove_network(&twin.engine_id, &twin.name).await;
+        result = removed.and(result);
+    }
+    for (engine_id, network_id) in driver.parts().await {
+        match engine.force_remove_network(&engine_id, &network_id).await {
+            Ok(()) => driver.forget(&engine_id).await,
+            Err(error) => result = Err(error),
+        }
+    }
+    engine.remove_own_gwbridge().await?;
+    result
+}
+
+/// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and returns them.
+pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
+    let mut errors: Vec<NetworkError> = Vec::new();
+    errors.extend(anycast::remove().await.err().map(Into::into));
+    errors.extend(nft::remove().await.err().map(Into::into));
+    errors.extend(iptables::remove().await.err().map(Into::into));
+    errors.extend(firewalld::remove().await.err().map(Into::into));
+    let links = driver.links().remove_node_links().await;
+    errors.extend(links.err().map(Into::into));
+    errors
+}
+
+/// Removes the ingress addresses from the interfaces, together with the routes to their subnets.
+async fn put_addresses_down() -> Result<(), LinkError> {
+    let interfaces = Interfaces::open()?;
+    let standing = interfaces.standing().await?;
+    for change in changes(&Homes::new(), &BTreeSet::new(), &standing) {
+        interfaces.make(change).await?;
+    }
+    Ok(())
+}
+
+fn remove_namespace(path: &Path) -> Result<(), FileError> {
+    if path.exists() {
+        Namespace::open(path)?.remove()?;
+    }
+    Ok(())
+}

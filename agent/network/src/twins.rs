@@ -1,0 +1,160 @@
+//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes the local network once
+//! the swarm network is gone and no container uses it. The options and the errors for clashes are in `io/docker/networks.rs`.
+//!
+//! A *twin* is the local network for an overlay. A *part* is a local network that another driver makes, such as macvlan.
+
+use std::sync::atomic::Ordering;
+
+use nix::net::if_::if_nametoindex;
+use skep_common::chain;
+use skep_docker::engine::networks::TwinError;
+use skep_docker::engine::{DRIVER, EngineError};
+use skep_model::{Items, NetworkItem};
+
+use crate::{Network, NetworkError};
+
+impl Network {
+    /// Creates the local Docker network (twin) for a swarm network, unless it exists. Returns the Engine's id of the local network.
+    ///
+    /// # Errors
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
+    pub async fn ensure_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
+        let _turn = self.twin_turn.lock().await;
+        if self.leaves.load(Ordering::Acquire) {
+            return Err(NetworkError::Stopped);
+        }
+        if network.is_node_local() {
+            self.remove_unused_parts().await?;
+            let engine_id = self.engine.ensure_node_local(network).await?;
+            self.driver.note_part(&engine_id, &network.network_id).await?;
+            return Ok(engine_id);
+        }
+        let engine_id = self.find_or_create_twin(network).await?;
+        // The twin comes first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and
+        // the keeper reports that it is missing.
+        if !network.internal
+            && let Err(error) = self.ensure_gwbridge().await
+        {
+            tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
+        }
+        Ok(engine_id)
+    }
+
+    async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        if if_nametoindex(self.driver.bridges().await.gwbridge_name()).is_ok() {
+            return Ok(());
+        }
+        self.engine.ensure_gwbridge().await
+    }
+
+    async fn find_or_create_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
+        let known = self.driver.twins().borrow().clone();
+        let items = self.desired.borrow().items.clone();
+        let mut leaving = false;
+        for twin in self.engine.twins().await? {
+            if twin.network_id != network.network_id {
+                // A new network can reuse the name and subnet of a removed network at once. The removed network's leftover twin may
+                // then clash with the new network.
+                let removed = !is_known(&items, &twin.network_id);
+                leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
+                continue;
+            }
+            if !known.contains_key(&twin.engine_id) {
+                // The driver has lost this network's options, and Docker will not resend them. So the agent reads them from the Engine
+                // and gives them to the driver.
+                self.driver.adopt(&twin.made_of).await?;
+            }
+            return Ok(twin.engine_id);
+        }
+        match self.engine.create_twin(network).await {
+            Err(TwinError::Name { driver, .. } | TwinError::Overlap { driver, .. })
+                if leaving && driver == DRIVER =>
+            {
+                let network = network.name.clone();
+                Err(TwinError::Leaving { network }.into())
+            }
+            made => Ok(made?),
+        }
+    }
+
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to this node.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn remove_unused_twins(&self) -> Result<(), NetworkError> {
+        let items = self.desired.borrow().items.clone();
+        let twins = self.driver.twins().borrow().clone();
+        if twins.values().all(|network_id| is_known(&items, network_id)) {
+            return Ok(());
+        }
+        let _turn = self.twin_turn.lock().await;
+        for twin in self.engine.twins().await? {
+            let is_unused = !is_known(&items, &twin.network_id);
+            if is_unused && !self.engine.remove_network(&twin.engine_id, &twin.name).await? {
+                tracing::debug!(
+                    network = twin.name,
+                    "a network without a use here still has containers"
+                );
+            }
+        }
+        Ok(self.remove_unused_parts().await?)
+    }
+
+    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned to this node.
+    async fn remove_unused_parts(&self) -> Result<(), EngineError> {
+        let items = self.desired.borrow().items.clone();
+        for (engine_id, network_id) in self.driver.parts().await {
+            if !is_known(&items, &network_id) && self.engine.remove_network(&engine_id, &network_id).await? {
+                self.driver.forget(&engine_id).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_known(items: &Items, network_id: &str) -> bool {
+    items.networks.contains_key(network_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::Network;
+    use skep_docker::engine::networks::{twin, twin_request};
+    use skep_model::{IpamConfig, NetworkItem};
+
+    use crate::core::records::DriverRecords;
+
+    /// What the Engine lists is what it was asked for.
+    #[test]
+    fn a_network_that_the_driver_forgot_is_learned_again() {
+        let mut app = NetworkItem {
+            name: "app".to_string(),
+            ipam: vec![IpamConfig::default()],
+            ..Default::default()
+        };
+        app.ipam[0].subnet = "10.0.1.0/24".to_string();
+        (app.network_id, app.vni, app.internal) = ("n1".to_string(), 4097, true);
+        app.ipam[0].gateway = "10.0.1.1/24".to_string();
+        let asked = twin_request(&app);
+        let listed = Network {
+            id: Some("e1".to_string()),
+            name: Some(asked.name),
+            labels: asked.labels,
+            ipam: asked.ipam,
+            options: asked.options,
+            internal: asked.internal,
+            ..Default::default()
+        };
+        let mut records = DriverRecords::default();
+        records.create_network(&twin(listed).unwrap().made_of).unwrap();
+        let known = &records.twins["e1"];
+        assert_eq!(
+            (known.network_id.as_str(), known.vni, known.internal),
+            ("n1", 4097, true)
+        );
+        assert_eq!(
+            (known.subnet.as_str(), known.gateway.to_string().as_str()),
+            ("10.0.1.0/24", "10.0.1.1")
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! Reports this node's connections in batches, for `skep flows`. The eBPF programs report packets only while somebody reads the
+//! batches. `network/core/talk.rs` adds the names.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::Watch;
+use skep_host::causes::chain;
+use skep_manager::Clock;
+use skep_model::Flow;
+use tokio::sync::broadcast;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::core::talk::Sums;
+use crate::keeper::Question;
+use crate::{Network, NetworkError};
+
+/// How often the eBPF ring buffer is drained. The interval is short because the buffer is small.
+const READ: Duration = Duration::from_millis(100);
+/// One batch for `skep flows` is sent after this many reads of the ring buffer.
+const READS: u32 = 5;
+/// How many batches are queued for a slow reader. When the queue is full, the reader misses the oldest batches.
+const PENDING: usize = 16;
+
+/// Flows of the last half second.
+pub type Batch = Arc<Vec<Flow>>;
+
+impl Network {
+    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the receiver exists.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the kernel refuses the programs that report packets.
+    pub async fn flows(self: &Arc<Self>, clock: Clock) -> Result<broadcast::Receiver<Batch>, NetworkError> {
+        let mut readers = self.readers.lock().await;
+        if let Some(sender) = &*readers {
+            return Ok(sender.subscribe());
+        }
+        let watch = self.watch().await?;
+        let (sender, receiver) = broadcast::channel(PENDING);
+        *readers = Some(sender.clone());
+        tokio::spawn(Arc::clone(self).tell(watch, sender, clock));
+        Ok(receiver)
+    }
+
+    async fn watch(&self) -> Result<Watch, NetworkError> {
+        self.ask(Question::Watch).await?
+    }
+
+    /// Sends batches until the last reader has gone or the network stops.
+    async fn tell(self: Arc<Self>, mut watch: Watch, sender: broadcast::Sender<Batch>, clock: Clock) {
+        let mut sums = Sums::default();
+        let mut tick = interval(READ);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for read in 1_u32.. {
+            tick.tick().await;
+            if let Err(error) = watch.read(|seen| sums.add(seen)) {
+                tracing::warn!(error = %chain(&error), "the programs tell of fewer packets than they should");
+            }
+            if read % READS != 0 {
+                continue;
+            }
+            if sender.receiver_count() == 0 {
+                let mut readers = self.readers.lock().await;
+                // The count is checked again, because a new reader may have subscribed before the lock was taken.
+                if sender.receiver_count() == 0 {
+                    *readers = None;
+                    return;
+                }
+            }
+            if !sums.is_empty() {
+                let items = self.desired.borrow().items.clone();
+                let locals = self.driver.locals().borrow().clone();
+                let flows = sums.flows(&items, &locals, clock.now());
+                // A send fails only if there is no reader. The loop then ends before the next batch.
+                drop(sender.send(Arc::new(flows)));
+            }
+            if watch.is_over() {
+                // The old watch must be dropped first, because dropping it later would also stop the new watch.
+                drop(watch);
+                match self.watch().await {
+                    Ok(next) => watch = next,
+                    Err(error) => {
+                        tracing::warn!(error = %chain(&error), "nobody hears any more who talks to whom");
+                        *self.readers.lock().await = None;
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}

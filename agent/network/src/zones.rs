@@ -1,0 +1,207 @@
+//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server
+//! answers, and reports unusable addresses in `skep status`. `core/zones.rs` defines the names, and the server is in the crate `dns`.
+
+mod certificates;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use skep_common::blocking::in_place;
+use skep_dns::Outside;
+use skep_dns::outside::{Busy, try_ports};
+use skep_gateway::core::table::{State, Table};
+use skep_gateway::feed::{Exposed, Feed};
+use skep_host::causes::chain;
+use skep_manager::Identity;
+use skep_model::Items;
+use skep_orchestrator::network::zones::Answering;
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+
+use self::certificates::Certificates;
+use crate::core::dns_zones::{Scene, shared, zones};
+use crate::core::problems::Problems;
+use crate::core::questions::script;
+use crate::io::{nft, port_owner};
+
+pub struct Keeper {
+    identity: watch::Receiver<Identity>,
+    certificates: Arc<Certificates>,
+    server: Option<Outside>,
+    /// The addresses on which the server answers, or would answer if there were a zone.
+    addresses: BTreeSet<IpAddr>,
+    /// The gateway's routing table. It is cached so that unchanged labels are not parsed again.
+    routes: Option<Table>,
+    /// The nft script of the rate limits that are currently installed; empty if their state is unknown.
+    limits: String,
+}
+
+impl Keeper {
+    pub fn new(identity: watch::Receiver<Identity>) -> Keeper {
+        Keeper {
+            identity,
+            certificates: Arc::default(),
+            server: None,
+            addresses: BTreeSet::new(),
+            routes: None,
+            limits: String::new(),
+        }
+    }
+
+    /// Records that another program removed the rate limit rules, so that the next update installs them again.
+    pub fn forget_limits(&mut self) {
+        self.limits.clear();
+    }
+
+    /// Brings the server up to date after any change.
+    pub async fn follow(
+        &mut self,
+        items: &Items,
+        alive: &BTreeMap<u32, bool>,
+        silent: &BTreeSet<u32>,
+        self_index: u32,
+        own: &[IpAddr],
+        problems: &mut Problems,
+    ) {
+        self.addresses = own.iter().copied().chain(shared(items)).collect();
+        if items.zones.is_empty() {
+            self.stop();
+            problems.extend(self.limit(&BTreeSet::new()).await.err());
+            return;
+        }
+        // The DNS server must not run if the firewall's rate limits could not be installed.
+        if let Err(problem) = self.limit(&self.addresses.clone()).await {
+            self.stop();
+            problems.push(problem);
+            return;
+        }
+        problems.extend(
+            self.certificates
+                .follow(&self.identity.borrow_and_update(), items),
+        );
+        if self.server.is_none() {
+            let started = self
+                .certificates
+                .config()
+                .and_then(|tls| Ok(Outside::start(tls)?));
+            match started {
+                Ok(server) => self.server = Some(server),
+                Err(error) => problems.push(format!(
+                    "the DNS server for the swarm's zones does not start: {error}"
+                )),
+            }
+        }
+        let hosts = self.hosts(items);
+        if let Some(server) = &self.server {
+            let scene = Scene {
+                items,
+                alive,
+                silent,
+                self_index,
+                own,
+                hosts: &hosts,
+            };
+            server.tell(self.addresses.clone(), zones(&scene));
+            problems.extend(obstacles(server.standing().borrow().busy.iter().map(Arc::as_ref)));
+        }
+    }
+
+    async fn limit(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
+        let limits = script(addresses);
+        if limits == self.limits {
+            return Ok(());
+        }
+        self.limits.clear();
+        let applied = nft::apply_questions(&limits).await;
+        applied
+            .map_err(|error| format!("DNS questions from outside cannot be limited: {}", chain(&error)))?;
+        self.limits = limits;
+        Ok(())
+    }
+
+    /// Returns the addresses that the DNS server answers on, and a message for each port that cannot be bound. If no server runs, this
+    /// function tries to bind the ports as a test.
+    pub fn answering(&self) -> Answering {
+        match &self.server {
+            Some(server) => {
+                let standing = server.standing().borrow().clone();
+                Answering {
+                    addresses: standing.addresses.into_iter().collect(),
+                    obstacles: obstacles(standing.busy.iter().map(Arc::as_ref)),
+                }
+            }
+            None => Answering {
+                addresses: Vec::new(),
+                obstacles: obstacles(try_ports(&self.addresses).iter()),
+            },
+        }
+    }
+
+    fn stop(&mut self) {
+        self.routes = None;
+        if let Some(server) = self.server.take() {
+            block_in_place(|| drop(server));
+        }
+    }
+
+    /// The host names that the gateway's routers serve.
+    fn hosts(&mut self, items: &Items) -> BTreeSet<String> {
+        let Some(gateway) = items.named.values().find(|named| named.is_gateway) else {
+            self.routes = None;
+            return BTreeSet::new();
+        };
+        let others = items
+            .named
+            .values()
+            .filter(|named| !named.is_gateway && !named.labels.is_empty());
+        let services = others.map(|named| Exposed {
+            id: named.service_id.clone(),
+            name: named.names.first().cloned().unwrap_or_default(),
+            labels: named.labels.clone(),
+            ..Exposed::default()
+        });
+        let feed = Feed {
+            settings: gateway.labels.clone(),
+            services: services.collect(),
+            ..Feed::default()
+        };
+        let table = Table::new(&feed, self.routes.as_ref());
+        let served = table
+            .listed()
+            .iter()
+            .filter(|listed| !matches!(listed.state, State::NotServed(_)));
+        let names = served.filter_map(|listed| Some(listed.spec.rule.as_ref().ok()?.names()));
+        let hosts = names
+            .flatten()
+            .filter(|name| !name.contains('*'))
+            .cloned()
+            .collect();
+        self.routes = Some(table);
+        hosts
+    }
+}
+
+/// Returns a message for each port that cannot be bound. The message names the process that uses the port.
+fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
+    let sentence = |busy: &Busy| {
+        let Busy {
+            address,
+            port,
+            transport,
+            source,
+        } = busy;
+        let place = format!("port {port}/{transport} of {address}");
+        if source.kind() != std::io::ErrorKind::AddrInUse {
+            return format!("DNS cannot answer on {place}: {}", chain(source));
+        }
+        let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
+            // A port that the agent itself has bound is reserved for a published service.
+            Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
+            Some((name, pid)) => format!("{name} (pid {pid})"),
+            None => "a service that publishes it, or by a process that could not be found".to_string(),
+        };
+        format!("DNS cannot answer on {place}: it is taken by {owner}")
+    };
+    busy.map(sentence).collect()
+}

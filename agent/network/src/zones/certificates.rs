@@ -1,0 +1,159 @@
+//! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the client asks for. If the
+//! client sends no name, the zones' names are tried instead. If no gateway certificate matches, the node uses its own certificate. A
+//! client can check that certificate against the swarm's authority (`docker swarm ca`).
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use rustls::ServerConfig;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use skep_acme::core::certificate;
+use skep_acme::core::names::{Names, covers};
+use skep_dns::zones::SERVER;
+use skep_manager::Identity;
+use skep_model::{CertificateItem, Items};
+
+/// The ALPN protocol name that DNS-over-TLS clients may send (RFC 7858, 3.1).
+const PROTOCOL: &[u8] = b"dot";
+
+#[derive(Debug, Default)]
+pub struct Certificates(RwLock<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The node's own certificate, and the PEM text that it was read from.
+    own: Option<(String, Arc<CertifiedKey>)>,
+    items: Vec<CertificateItem>,
+    gateway: Vec<(Names, Arc<CertifiedKey>)>,
+    /// If the client sends no server name (SNI), the certificate is looked up under these names.
+    usual: Vec<String>,
+}
+
+impl Certificates {
+    /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot be used.
+    pub fn follow(&self, identity: &Identity, items: &Items) -> Option<String> {
+        let mut known = self.0.write();
+        let known = &mut *known;
+        let zones = items.zones.keys();
+        known.usual = zones
+            .flat_map(|zone| [format!("{SERVER}.{zone}"), zone.clone()])
+            .collect();
+        if !known.items.iter().eq(items.certificates.values()) {
+            known.items = items.certificates.values().cloned().collect();
+            let read = known.items.iter().filter_map(|item| {
+                let names = certificate::read(&item.pem).ok()?.names;
+                // Invalid certificates are skipped here, and the gateway reports them.
+                Some((names, key(&item.pem, &item.pem).ok()?))
+            });
+            known.gateway = read.collect();
+        }
+        if known
+            .own
+            .as_ref()
+            .is_some_and(|(pem, _)| *pem == identity.cert_pem)
+        {
+            return None;
+        }
+        match key(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes()) {
+            Ok(key) => {
+                known.own = Some((identity.cert_pem.clone(), key));
+                None
+            }
+            Err(error) => Some(format!(
+                "DNS over TLS cannot use this node's certificate: {error}"
+            )),
+        }
+    }
+
+    /// Builds the TLS configuration that all connections share. The certificate is chosen anew for each handshake.
+    pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
+        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = builder
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth();
+        let mut config = builder.with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
+        config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        Ok(Arc::new(config))
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let known = self.0.read();
+        known.choose(hello.server_name())
+    }
+}
+
+impl Known {
+    fn choose(&self, asked: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        let for_name = |name: &str| self.gateway.iter().find(|(names, _)| covers(names, name));
+        let found = match asked {
+            Some(name) => for_name(name),
+            None => self.usual.iter().find_map(|name| for_name(name)),
+        };
+        let own = || self.own.as_ref().map(|(_, key)| key);
+        found.map(|(_, key)| key).or_else(own).cloned()
+    }
+}
+
+fn key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
+    let key = PrivateKeyDer::from_pem_slice(key)?;
+    Ok(Arc::new(CertifiedKey::from_der(
+        chain?,
+        key,
+        &default_provider(),
+    )?))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+    use skep_model::ZoneItem;
+
+    use super::*;
+
+    fn made(name: &str) -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new(vec![name.to_string()]).unwrap();
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    #[test]
+    fn the_gateways_certificate_comes_first_where_it_fits() {
+        let (own, own_key) = made("n1");
+        let identity = Identity {
+            node_id: "n1".to_string(),
+            cluster_id: String::new(),
+            role: skep_model::Role::Worker,
+            raft_id: 0,
+            cert_pem: own.clone(),
+            key_pem: own_key,
+            root_pem: String::new(),
+        };
+        let (wild, wild_key) = made("*.swarm.lan");
+        let mut items = Items::of(ZoneItem {
+            name: "swarm.lan".to_string(),
+        });
+        let certificates = Certificates::default();
+        let chosen = |items: &Items, asked| {
+            assert_eq!(certificates.follow(&identity, items), None);
+            let known = certificates.0.read();
+            known.choose(asked).unwrap().cert[0].clone()
+        };
+        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        assert_eq!(chosen(&items, None), der(&own));
+        items.put(CertificateItem {
+            id: "c".to_string(),
+            name: "wild".to_string(),
+            pem: format!("{wild}{wild_key}").into(),
+        });
+        assert_eq!(chosen(&items, None), der(&wild));
+        assert_eq!(chosen(&items, Some("dns.swarm.lan")), der(&wild));
+        assert_eq!(chosen(&items, Some("elsewhere.lan")), der(&own));
+    }
+}

@@ -1,0 +1,359 @@
+//! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
+//! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
+//!
+//! Beside an Engine in Swarm mode, the agent runs in its *small mode*: it only helps `skep migrate` (`passing.rs`).
+
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{Group, chown};
+use sd_notify::NotifyState;
+use skep_api::{Membership, NodeDaemon};
+use skep_common::or_empty;
+use skep_docker::engine::Engine;
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::TaskFiles;
+use skep_host::causes::chain;
+use skep_host::docker_socket::{self, in_swarm_mode};
+use skep_host::io::{memory, system, systemd};
+use skep_host::options::Options;
+use skep_manager::Clock;
+use skep_migrate::forwarding;
+use skep_monitoring::DataRoot;
+use skep_network::{serve_driver, withdraw_driver};
+use tokio::net::UnixListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::common::Common;
+use crate::daemon::{Daemon, resume, watch_address};
+use crate::socket_relay::relay_socket;
+
+/// How long `systemctl restart skep` waits for the node's network while Docker runs.
+const SETTLE: Duration = Duration::from_secs(20);
+/// Other nodes take this node's ingress addresses in less; without them, the leases end by themselves.
+const HAND_OVER: Duration = Duration::from_secs(1);
+/// Until the Engine is asked again whether it is in Swarm mode.
+const ENGINE_RETRY: Duration = Duration::from_secs(5);
+/// How often the small mode looks whether the Engine has left Swarm mode.
+const SWARM_MODE_LOOK: Duration = Duration::from_millis(500);
+/// Connections of the API may end by themselves for this long.
+const API_GOODBYE: Duration = Duration::from_secs(5);
+/// Connections from managers that wait for the API to take them.
+const VISITS: usize = 16;
+
+/// Runs until SIGTERM or SIGINT. Containers and forwarding go on afterwards.
+///
+/// # Errors
+/// When this host could not work, with what to do; or when state or sockets cannot be used.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    // This check comes first, because the following steps write to the state directory.
+    skep_manager::state_dir::check_format(&options.state_dir)?;
+    let docker_socket = docker_socket::of_engine(options.docker_socket.as_deref());
+    check_host(&docker_socket)?;
+    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
+    make_private_dir(&options.state_dir)?;
+    let memory = system::memory()?;
+    // An agent that another one keeps from working must not take its driver's socket.
+    let listener = listen(&options.socket)?;
+    let from_relay = bind(&relay_socket(&options.socket))?;
+    skep_volume::freezer::thaw_noted(options.socket.parent().unwrap_or(Path::new("")));
+    // As early as can be: a Docker Engine that starts now waits for its network driver.
+    let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
+    let from_migrate = bind(&forwarding::socket(&options.socket))?;
+    let passing = forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
+    let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
+    let (visits, from_managers) = mpsc::channel(VISITS);
+    let daemon = Daemon::new(Common {
+        state_dir: options.state_dir.clone(),
+        files: TaskFiles::new(&options.state_dir, &options.run_dir),
+        pin_dir: options.pin_dir.clone(),
+        hook: options.attach.hook(),
+        memory,
+        socket: options.socket.clone(),
+        engine: Engine::new(docker_socket.clone()),
+        data_root: DataRoot::default(),
+        visits,
+        gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),
+        driver,
+        has_data_plane: true,
+        ingress_hook: options.ingress_hook.clone(),
+        newest_level: options.newest_level,
+        is_going_down: tokio::sync::watch::Sender::new(false),
+        settings: options.settings.into(),
+        ui: tokio::sync::watch::Sender::default(),
+        clock: Clock::default(),
+    });
+    let api_shutdown = CancellationToken::new();
+    let as_daemon: Arc<dyn NodeDaemon> = daemon.clone();
+    let api = skep_api::serve(
+        listener,
+        from_relay,
+        as_daemon,
+        docker_socket.clone(),
+        from_managers,
+        api_shutdown.clone(),
+    );
+    let mut api = tokio::spawn(api);
+    let work = tokio::spawn(work(daemon.clone()));
+    let stop_work = work.abort_handle();
+    let ended = tokio::select! {
+        _ = terminate.recv() => Ok(None),
+        _ = interrupt.recv() => Ok(None),
+        ended = &mut api => Err(anyhow::anyhow!("the API server ended: {ended:?}")),
+        failed = failure(work) => Err(failed),
+        data_root = engine_in_swarm_mode(&docker_socket) => Ok(Some(data_root)),
+    };
+    if !matches!(ended, Ok(Some(_))) {
+        notify(&[NotifyState::Stopping]);
+        tracing::info!("stopping; containers go on running");
+    }
+    daemon.hand_over(HAND_OVER).await;
+    api_shutdown.cancel();
+    if !api.is_finished() && tokio::time::timeout(API_GOODBYE, &mut api).await.is_err() {
+        tracing::info!("API connections are cut");
+        api.abort();
+    }
+    daemon.shut_down().await;
+    if let Err(error) = withdraw_driver(&options.plugin_dir) {
+        tracing::warn!(error = %chain(&error), "the Engine may wait for a driver that is gone");
+    }
+    if let Err(error) = std::fs::remove_file(&options.socket) {
+        tracing::warn!(error = %chain(&error), "remove the API socket");
+    }
+    let Some(data_root) = ended? else { return Ok(()) };
+    stop_work.abort();
+    tracing::info!("{}", in_swarm_mode(&docker_socket));
+    notify(&[NotifyState::Ready]);
+    show_in_small_mode(None);
+    let engine = Engine::new(docker_socket);
+    tokio::select! {
+        () = forwarding::wrong_side::watch(&options.state_dir, &engine, show_in_small_mode) => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        () = end_of_swarm_mode(&data_root) => Err(start_again()),
+    }
+}
+
+fn show_in_small_mode(complaint: Option<&str>) {
+    if let Some(complaint) = complaint {
+        tracing::error!("{complaint}");
+    }
+    notify(&[NotifyState::Status(
+        complaint.unwrap_or("waiting: Docker is in Swarm mode"),
+    )]);
+}
+
+/// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on purpose.
+async fn end_of_swarm_mode(data_root: &Path) {
+    let state = data_root.join("swarm/docker-state.json");
+    // An Engine that is still joining has no such file yet.
+    if !state.exists() {
+        tokio::time::sleep(ENGINE_RETRY).await;
+    }
+    while state.exists() {
+        tokio::time::sleep(SWARM_MODE_LOOK).await;
+    }
+}
+
+/// Replaces this process with a new agent. Returns only if that fails.
+fn start_again() -> anyhow::Error {
+    tracing::info!("the Docker Engine has left Swarm mode; starting again");
+    let mut words = std::env::args_os();
+    let program = words.next().unwrap_or_default();
+    anyhow!(std::process::Command::new(program).args(words).exec()).context("start the agent again")
+}
+
+/// Takes the membership up again, says READY, and keeps the status line.
+async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
+    resume(&daemon).await;
+    tokio::spawn(watch_address(daemon.clone()));
+    // A Docker that has yet to start waits for READY, and it needs only the driver's socket.
+    if is_docker_running().await {
+        daemon.settled(SETTLE).await;
+    }
+    notify(&[NotifyState::Ready]);
+    tracing::info!("ready");
+    tokio::spawn(memory::keep_trim());
+    let mut line = String::new();
+    loop {
+        let now = status_line(&daemon.membership());
+        if now != line {
+            notify(&[NotifyState::Status(&now)]);
+            line = now;
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+}
+
+/// Asks systemd, because the Engine's socket takes connections before the Engine is started.
+async fn is_docker_running() -> bool {
+    match systemd::property("docker.service", "ActiveState").await {
+        Ok(state) => state == "active",
+        Err(error) => {
+            tracing::debug!(error = format!("{error:#}"), "ask systemd whether Docker runs");
+            false
+        }
+    }
+}
+
+/// Resolves only when the work failed.
+async fn failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
+    match work.await {
+        Ok(Ok(())) => std::future::pending().await,
+        Ok(Err(error)) => error,
+        Err(error) => error.into(),
+    }
+}
+
+fn status_line(membership: &Membership) -> String {
+    match membership {
+        Membership::Inactive => "in no swarm".to_string(),
+        Membership::Pending { error } if error.is_empty() => "not in its swarm yet".to_string(),
+        Membership::Pending { error } => format!("not up yet: {error}"),
+        Membership::Broken { error } => format!("not whole: {error}"),
+        Membership::Locked { node_id } => format!("manager {node_id} is locked"),
+        Membership::Worker(member) => format!("worker {} at {}", member.node_id, member.address),
+        Membership::Manager(member, _) => format!("manager {} at {}", member.node_id, member.address),
+    }
+}
+
+fn notify(state: &[NotifyState]) {
+    if let Err(error) = sd_notify::notify(state) {
+        tracing::warn!(error = %chain(&error), "tell the service manager");
+    }
+}
+
+/// Refuses to start where the agent could not work. An Engine that is down is no reason: it may start after us.
+fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
+    skep_ebpf_loader::check_programs()?;
+    if let Err(findings) = skep_ebpf_loader::check_kernel() {
+        bail!(
+            "this host cannot run the data plane:\n  {}",
+            findings.join("\n  ")
+        );
+    }
+    if !system::docker_installed(docker_socket) {
+        bail!(
+            "Docker is not installed: there is no {} and no dockerd. Install it (Debian: apt-get install docker.io) \
+             or name its socket with --docker-socket",
+            docker_socket.display()
+        );
+    }
+    Ok(())
+}
+
+/// Resolves only if the Engine is in Swarm mode, and returns its data folder. The agent must be ready before this has an answer:
+/// systemd starts the Engine after the agent.
+async fn engine_in_swarm_mode(socket: &Path) -> PathBuf {
+    let engine = Engine::new(socket.to_path_buf());
+    loop {
+        match engine.info().await {
+            Ok(info) if info.swarm_active => return info.data_root,
+            Ok(_) => return std::future::pending().await,
+            Err(error) => tracing::info!(error = %chain(&error), "the Docker Engine is not up yet"),
+        }
+        tokio::time::sleep(ENGINE_RETRY).await;
+    }
+}
+
+fn make_private_dir(path: &Path) -> anyhow::Result<()> {
+    let made = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path);
+    made.with_context(|| format!("make the state directory {}", path.display()))
+}
+
+/// Mode 0660, group docker where it exists: who may use the Engine may use Skep.
+fn listen(path: &Path) -> anyhow::Result<UnixListener> {
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
+    }
+    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+        bail!("another agent serves {} already", path.display());
+    }
+    let listener = bind(path)?;
+    if let Some(group) = Group::from_name("docker").context("look up the group docker")? {
+        chown(path, None, Some(group.gid))
+            .with_context(|| format!("give {} to the group docker", path.display()))?;
+    }
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
+        .with_context(|| format!("set the mode of {}", path.display()))?;
+    Ok(listener)
+}
+
+/// Mode 0600, in place of an older socket. Never open to others, not even for a moment.
+fn bind(path: &Path) -> anyhow::Result<UnixListener> {
+    or_empty(std::fs::remove_file(path))
+        .with_context(|| format!("remove the old socket {}", path.display()))?;
+    let before = umask(Mode::from_bits_truncate(0o177));
+    let listener = UnixListener::bind(path);
+    umask(before);
+    listener.with_context(|| format!("listen on {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, FromArgMatches};
+    use skep_orchestrator::level;
+
+    use super::*;
+
+    /// Options whose paths are all in `directory`.
+    fn options_in(directory: &Path) -> Options {
+        let names = [
+            "state-dir",
+            "run-dir",
+            "socket",
+            "docker-socket",
+            "plugin-dir",
+            "pin-dir",
+        ];
+        let arguments = names.map(|name| format!("--{name}={}", directory.join(name).display()));
+        let command = Options::augment_args(clap::Command::new("agent").no_binary_name(true));
+        Options::from_arg_matches(&command.get_matches_from(arguments)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn state_of_a_development_build_is_refused_and_left_untouched() {
+        let worker = (0, "SdLRKG77bNefAE5VkSpF5HKcug/wj+vsg5+J65NHCMc=");
+        let manager = (2, "4W2IwNFxzlwIdxSzjxjOhgISw/fButxFzs4lscT8L8k=");
+        for (raft_id, sha256) in [worker, manager] {
+            let directory = tempfile::tempdir().unwrap();
+            let options = options_in(directory.path());
+            let file = options.state_dir.join("node.json");
+            let content = serde_json::json!({
+                "raft_id": raft_id, "listen": "0.0.0.0:2377", "advertise": "10.0.0.2:2377",
+                "managers": ["10.0.0.1:2377"], "sha256": sha256,
+            });
+            std::fs::create_dir(&options.state_dir).unwrap();
+            std::fs::write(&file, content.to_string()).unwrap();
+
+            let error = run(options.clone()).await.unwrap_err().to_string();
+            assert!(
+                error.contains("node.json was written by an incompatible build"),
+                "{error}"
+            );
+            assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());
+            for folder in [directory.path(), &options.state_dir] {
+                assert_eq!(std::fs::read_dir(folder).unwrap().count(), 1);
+            }
+        }
+    }
+
+    #[test]
+    fn the_package_knows_the_newest_level() {
+        let script = include_str!("../../../packaging/scripts/preinst");
+        let line = format!("newest={}", level::NEWEST);
+        assert!(script.lines().any(|other| other == line), "no line {line}");
+    }
+}

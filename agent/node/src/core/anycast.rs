@@ -1,0 +1,73 @@
+//! Decides whether a router should send clients to this node. `ingress/io/anycast.rs` keeps the routes that a BGP daemon exports.
+
+use skep_model::Items;
+
+use crate::core::condition::{Condition, Part};
+
+/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated`: no other node responds to probes.
+///
+/// A full disk or a stopped Engine is no reason, because the node still forwards connections to other nodes.
+pub fn reason_to_withdraw(items: &Items, condition: &Condition, is_isolated: bool) -> Option<&'static str> {
+    let swarm = items.swarm.as_ref()?;
+    if swarm.is_drained {
+        return Some("the node is drained");
+    }
+    if condition
+        .problem(Part::NetworkStart)
+        .or(condition.problem(Part::Outage))
+        .is_some()
+    {
+        return Some("the node's network is down");
+    }
+    let peers = items
+        .peers
+        .values()
+        .filter(|peer| peer.ready && peer.index != swarm.self_index);
+    // With one peer, the fault may just as well be that peer's.
+    (is_isolated && peers.count() > 1).then_some("the node reaches no other node")
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{PeerItem, SwarmItem};
+
+    use super::*;
+
+    fn withdraws(nodes: u32, condition: &Condition, is_isolated: bool) -> bool {
+        let mut items = Items::of(SwarmItem {
+            self_index: 1,
+            ..SwarmItem::default()
+        });
+        for index in 1..=nodes {
+            items.put(PeerItem {
+                node_id: index.to_string(),
+                index,
+                ready: true,
+                ..PeerItem::default()
+            });
+        }
+        reason_to_withdraw(&items, condition, is_isolated).is_some()
+    }
+
+    #[test]
+    fn an_isolated_node_withdraws_only_if_it_is_a_minority() {
+        let condition = Condition::default();
+        assert_eq!(
+            [1, 2, 3].map(|nodes| withdraws(nodes, &condition, true)),
+            [false, false, true]
+        );
+    }
+
+    #[test]
+    fn only_problems_of_the_network_withdraw() {
+        for (part, expected) in [
+            (Part::NetworkStart, true),
+            (Part::Outage, true),
+            (Part::Engine, false),
+        ] {
+            let mut condition = Condition::default();
+            condition.set_problems(part, ["broken".to_string()]);
+            assert_eq!(withdraws(3, &condition, false), expected, "{part:?}");
+        }
+    }
+}

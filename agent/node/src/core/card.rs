@@ -1,0 +1,207 @@
+//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same network card,
+//! so that private traffic never leaves through a public card or a VPN. `daemon/moved.rs` makes the change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use skep_network::core::links::{Link, Snapshot};
+
+/// A network card as it was when it had one of this node's addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Card {
+    pub name: String,
+    /// Empty if the card has no hardware address, as with a VPN.
+    pub mac: Vec<u8>,
+    /// The card's other addresses. They do not count as a replacement.
+    pub beside: Vec<IpAddr>,
+}
+
+/// By address of this node: the card that has it, or had it last.
+pub type Cards = BTreeMap<IpAddr, Card>;
+
+/// What became of an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fate {
+    Stays(Card),
+    /// The same card has one new address in its place.
+    Follows(IpAddr),
+    /// The address is gone, and there is no clear replacement.
+    Gone,
+}
+
+impl Card {
+    fn of(link: &Link, address: IpAddr) -> Card {
+        let others = link.addresses.iter().filter(|other| **other != address);
+        Card {
+            name: link.name.clone(),
+            mac: link.mac.clone(),
+            beside: others.copied().collect(),
+        }
+    }
+
+    /// Neither the name nor the hardware address alone identifies a card: cards are renamed, and a VLAN has the hardware address of its
+    /// card.
+    pub fn is_same(&self, other: &Card) -> bool {
+        (&self.name, &self.mac) == (&other.name, &other.mac)
+    }
+}
+
+pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
+    if let Some(link) = snapshot.by_address(address) {
+        return Fate::Stays(Card::of(link, address));
+    }
+    let Some(card) = known.get(&address) else {
+        return Fate::Gone;
+    };
+    let links = snapshot
+        .links
+        .iter()
+        .filter(|link| link.up && card.is_same(&Card::of(link, address)));
+    let mut next = links.flat_map(|link| &link.addresses).filter(|next| {
+        let is_useful = match next {
+            // A card gives itself a link-local address while no DHCP server answers.
+            IpAddr::V4(v4) => !v4.is_link_local(),
+            IpAddr::V6(v6) => !v6.is_unicast_link_local(),
+        };
+        is_useful && next.is_ipv4() == address.is_ipv4() && !card.beside.contains(next)
+    });
+    match (next.next(), next.next()) {
+        (Some(next), None) => Fate::Follows(*next),
+        _ => Fate::Gone,
+    }
+}
+
+/// Returns the cards to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled`
+/// addresses, the card's list of other addresses is not updated: an address that was added later may be the replacement, because some
+/// hosts have both for a while.
+pub fn learn(
+    own: &BTreeSet<IpAddr>,
+    settled: &BTreeSet<IpAddr>,
+    known: &Cards,
+    snapshot: &Snapshot,
+) -> (Cards, bool) {
+    let (mut cards, mut has_moved) = (Cards::new(), false);
+    for &address in own {
+        let before = known.get(&address).cloned();
+        let card = match fate(address, known, snapshot) {
+            Fate::Stays(now) => {
+                let settled = before.filter(|before| settled.contains(&address) && before.is_same(&now));
+                Some(settled.unwrap_or(now))
+            }
+            Fate::Follows(_) => {
+                has_moved = true;
+                before
+            }
+            Fate::Gone => before,
+        };
+        cards.extend(card.map(|card| (address, card)));
+    }
+    (cards, has_moved)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn link(index: u32, name: &str, addresses: &[&str]) -> Link {
+        Link {
+            index,
+            name: name.to_string(),
+            mtu: 1500,
+            up: true,
+            running: true,
+            mac: vec![0x52, 0x54, 0, 0, 0, index as u8],
+            vxlan: None,
+            addresses: addresses.iter().map(|text| ip(text)).collect(),
+            ..Link::default()
+        }
+    }
+
+    fn node(links: Vec<Link>) -> Snapshot {
+        Snapshot {
+            links,
+            ..Snapshot::default()
+        }
+    }
+
+    /// What becomes of 10.0.0.5 on the private card, when the node looks like this later.
+    fn later(links: Vec<Link>) -> Fate {
+        let own = ip("10.0.0.5");
+        let before = node(vec![
+            link(1, "private", &["10.0.0.5", "10.9.0.1", "fe80::1"]),
+            link(2, "public", &["203.0.113.5"]),
+        ]);
+        let Fate::Stays(card) = fate(own, &Cards::new(), &before) else {
+            panic!("it is there")
+        };
+        fate(own, &Cards::from([(own, card)]), &node(links))
+    }
+
+    #[test]
+    fn the_next_address_of_the_same_card_follows() {
+        let public = || link(2, "public", &["203.0.113.5"]);
+        let private = |addresses: &[&str]| link(1, "private", addresses);
+        assert_eq!(
+            later(vec![private(&["10.9.0.1", "10.0.0.7", "fe80::1"]), public()]),
+            Fate::Follows(ip("10.0.0.7"))
+        );
+        // No new address, no reachable one, or more than one.
+        assert_eq!(later(vec![private(&["10.9.0.1"]), public()]), Fate::Gone);
+        assert_eq!(later(vec![private(&["169.254.7.7"]), public()]), Fate::Gone);
+        assert_eq!(
+            later(vec![private(&["10.0.0.7", "10.0.0.8"]), public()]),
+            Fate::Gone
+        );
+        assert!(matches!(
+            later(vec![private(&["10.0.0.5", "10.0.0.7"])]),
+            Fate::Stays(_)
+        ));
+    }
+
+    #[test]
+    fn no_other_card_takes_its_place() {
+        let vpn = || Link {
+            mac: Vec::new(),
+            ..link(3, "tun0", &["10.8.0.2"])
+        };
+        assert_eq!(
+            later(vec![link(2, "public", &["203.0.113.5", "203.0.113.6"]), vpn()]),
+            Fate::Gone
+        );
+        // The names were swapped, or the private card's place taken.
+        assert_eq!(later(vec![link(2, "private", &["203.0.113.5"])]), Fate::Gone);
+        // A VLAN on the same card.
+        assert_eq!(later(vec![link(1, "private.7", &["10.7.0.1"])]), Fate::Gone);
+        // The address itself may move to another card.
+        assert!(matches!(
+            later(vec![link(4, "bond0", &["10.0.0.5"])]),
+            Fate::Stays(_)
+        ));
+    }
+
+    #[test]
+    fn an_address_that_comes_before_the_old_one_goes_follows_it() {
+        let own = BTreeSet::from([ip("10.0.0.5")]);
+        let look = |settled: &BTreeSet<IpAddr>, known: &Cards, addresses: &[&str]| {
+            learn(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
+        };
+        let (cards, _) = look(&BTreeSet::new(), &Cards::new(), &["10.0.0.5"]);
+        let (cards, has_moved) = look(&own, &cards, &["10.0.0.5", "10.0.0.7"]);
+        assert!(!has_moved);
+        let (after, has_moved) = look(&own, &cards, &["10.0.0.7"]);
+        assert!(has_moved);
+        assert_eq!(after, cards, "it is remembered until the node has moved");
+    }
+
+    #[test]
+    fn of_an_address_that_no_card_had_nothing_is_known() {
+        let behind_nat = ip("198.51.100.1");
+        let now = node(vec![link(1, "eth0", &["10.0.0.5"])]);
+        assert_eq!(fate(behind_nat, &Cards::new(), &now), Fate::Gone);
+    }
+}

@@ -1,0 +1,214 @@
+//! Holds the facts that a node has found about itself, and the list of its problems. Together they form the node's *condition*.
+//! [`Condition::hello`] turns the condition into the greeting message for the managers.
+//!
+//! To report a new kind of problem, add a [`Part`] here and call `View::set_problem` where the problem is found.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_manager::{Hello, Reach};
+use skep_model::{NodeDescription, ProviderReport, TunnelKey};
+use skep_orchestrator::finding::Finding;
+
+/// A part of the node that can have problems. `Status.Message` in `docker node inspect` names the problems in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    /// The state directory cannot be written.
+    Storage,
+    /// The network does not come up.
+    NetworkStart,
+    /// The Docker Engine does not answer.
+    Engine,
+    /// The network is up, but its containers do not reach those of other nodes.
+    Outage,
+    /// The manager that this node had does not start again.
+    Role,
+    /// Nobody can read the metrics, though the swarm wants them.
+    Metrics,
+    /// This node's manager has lost data.
+    ManagerData,
+    /// This node's manager has stopped.
+    Manager,
+    /// The last pass over the network could not do everything.
+    Network,
+    /// The tests between this node and others found faults.
+    Reach,
+    /// The routes for BGP cannot be updated.
+    Anycast,
+}
+
+impl Part {
+    /// Whether the node gets no new tasks while this part has a problem.
+    fn keeps_tasks_away(self) -> bool {
+        matches!(
+            self,
+            Part::Storage | Part::NetworkStart | Part::Engine | Part::Outage
+        )
+    }
+
+    /// The name and the remedy that `skep status` and `skep doctor` show with a problem. `None`: `daemon/findings.rs` chooses the
+    /// words, because they depend on further facts.
+    fn advice(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Part::Metrics => Some((
+                "metrics",
+                "ss -ltnp shows who has the port. Choose another one: skep metrics on --listen PORT",
+            )),
+            Part::Anycast => Some((
+                "network-problem",
+                "the agent retries every second; see ip route show table 7946",
+            )),
+            _ => None,
+        }
+    }
+}
+
+/// The facts and problems that the agent has found on this node. The Docker Engine's description is not included.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Condition {
+    /// Has no empty lists and no empty texts.
+    problems: BTreeMap<Part, Vec<String>>,
+    /// Networks that this node has besides the swarm's, as CIDR texts.
+    pub local_networks: Vec<String>,
+    /// See [`NodeDescription::local_address`].
+    pub local_address: String,
+    /// Whether packets with another node's source address arrive here, as a [`skep_model::Dsr`] and in words.
+    pub dsr: (i32, String),
+    /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
+    pub mtu: u32,
+    pub tunnel_keys: Vec<TunnelKey>,
+    /// `None` without an ingress hook.
+    pub provider: Option<ProviderReport>,
+    /// Indexes of the nodes with which overlay networks do not work; `None` until all were tested.
+    pub cut: Option<BTreeSet<u32>>,
+}
+
+impl Condition {
+    /// Replaces the problems of one part. An empty text is no problem.
+    pub fn set_problems(&mut self, part: Part, texts: impl IntoIterator<Item = String>) {
+        let texts = texts.into_iter().filter(|text| !text.is_empty());
+        self.problems.insert(part, texts.collect());
+        self.problems.retain(|_, texts| !texts.is_empty());
+    }
+
+    /// The first problem of a part.
+    pub fn problem(&self, part: Part) -> Option<&String> {
+        self.problems.get(&part)?.first()
+    }
+
+    fn problems(&self) -> impl Iterator<Item = (Part, &str)> {
+        let parts = self.problems.iter();
+        parts.flat_map(|(part, texts)| texts.iter().map(|text| (*part, text.as_str())))
+    }
+
+    /// The problems that have a fixed name and remedy.
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        let finding =
+            |(part, text): (Part, &str)| part.advice().map(|(id, remedy)| Finding::error(id, text, remedy));
+        self.problems().filter_map(finding)
+    }
+
+    /// The node's greeting. `fixed` holds the fields that never change in a membership. Without the `engine`'s description the
+    /// greeting has no description at all, and the managers keep the one they have.
+    pub fn hello(&self, fixed: &Hello, engine: Option<NodeDescription>) -> Hello {
+        let mut said = BTreeSet::new();
+        let texts = self.problems().map(|(_, text)| text);
+        let texts: Vec<&str> = texts.filter(|text| said.insert(*text)).collect();
+        Hello {
+            description: engine.map(|engine| NodeDescription {
+                local_networks: self.local_networks.clone(),
+                local_address: self.local_address.clone(),
+                dsr: self.dsr.0,
+                dsr_text: self.dsr.1.clone(),
+                mtu: self.mtu,
+                tunnel_keys: self.tunnel_keys.clone(),
+                provider: self.provider.clone(),
+                ..engine
+            }),
+            message: texts.join("; "),
+            is_unable: self.problems.keys().any(|part| part.keeps_tasks_away()),
+            reach: self.cut.as_ref().map(|cut| Reach {
+                cut: cut.iter().copied().collect(),
+            }),
+            ..fixed.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(problems: &[(Part, &str)]) -> Condition {
+        let mut condition = Condition::default();
+        for (part, text) in problems {
+            condition.set_problems(*part, [text.to_string()]);
+        }
+        condition
+    }
+
+    fn said(problems: &[(Part, &str)]) -> (String, bool) {
+        let hello = with(problems).hello(&Hello::default(), None);
+        (hello.message, hello.is_unable)
+    }
+
+    #[test]
+    fn the_worst_problems_come_first_and_none_is_said_twice() {
+        let problems = [
+            (Part::Reach, "c"),
+            (Part::Network, "b"),
+            (Part::Outage, "b"),
+            (Part::Storage, "a"),
+        ];
+        assert_eq!(said(&problems).0, "a; b; c");
+    }
+
+    #[test]
+    fn only_problems_that_hinder_containers_keep_tasks_away() {
+        for part in [Part::Storage, Part::NetworkStart, Part::Engine, Part::Outage] {
+            assert!(said(&[(part, "x")]).1, "{part:?}");
+        }
+        for part in [
+            Part::Role,
+            Part::Metrics,
+            Part::ManagerData,
+            Part::Manager,
+            Part::Network,
+            Part::Reach,
+        ] {
+            assert_eq!(said(&[(part, "x")]), ("x".to_string(), false), "{part:?}");
+        }
+    }
+
+    #[test]
+    fn a_problem_that_is_over_leaves_no_trace() {
+        assert_eq!(
+            with(&[(Part::Engine, "x"), (Part::Engine, "")]),
+            Condition::default()
+        );
+    }
+
+    #[test]
+    fn a_problem_with_advice_is_a_finding() {
+        let condition = with(&[(Part::Metrics, "taken"), (Part::Storage, "full")]);
+        let found: Vec<_> = condition.findings().map(|found| (found.id, found.text)).collect();
+        assert_eq!(found, [("metrics".to_string(), "taken".to_string())]);
+    }
+
+    #[test]
+    fn facts_are_added_to_the_description_of_the_engine() {
+        let condition = Condition {
+            mtu: 1450,
+            cut: Some([3].into()),
+            ..Condition::default()
+        };
+        let engine = NodeDescription {
+            hostname: "a".into(),
+            ..NodeDescription::default()
+        };
+        let hello = condition.hello(&Hello::default(), Some(engine));
+        let description = hello.description.unwrap();
+        assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
+        assert_eq!(hello.reach.unwrap().cut, [3]);
+        assert_eq!(condition.hello(&Hello::default(), None).description, None);
+    }
+}

@@ -1,0 +1,58 @@
+//! Builds `/etc/hosts` for tasks with a port in the routing mesh. Docker would list the task's host name with its ingress address,
+//! because it takes Skep's ingress network for an ordinary one. Other tasks cannot reach that address, so Swarm leaves it out.
+
+use std::net::IpAddr;
+
+use skep_model::{Items, TaskItem};
+
+/// The lines that Docker writes for every container.
+const STANDARD_LINES: &str = "127.0.0.1\tlocalhost
+::1\tlocalhost ip6-localhost ip6-loopback
+fe00::0\tip6-localnet
+ff00::0\tip6-mcastprefix
+ff02::1\tip6-allnodes
+ff02::2\tip6-allrouters
+";
+
+/// The addresses of the task's host name. `None` if Docker's own file is right: the task is not on the ingress network, or only there.
+pub fn own_addresses(task: &TaskItem, items: &Items) -> Option<Vec<IpAddr>> {
+    let is_ingress = |id: &String| items.networks.get(id).is_some_and(|network| network.ingress);
+    let others = task
+        .networks
+        .iter()
+        .filter(|network| !is_ingress(&network.network_id));
+    let addresses: Vec<IpAddr> = others
+        .flat_map(|network| &network.addresses)
+        .map(|address| address.ip())
+        .collect();
+    let has_ingress = task
+        .networks
+        .iter()
+        .any(|network| is_ingress(&network.network_id));
+    (has_ingress && !addresses.is_empty()).then_some(addresses)
+}
+
+/// The text of the file. Each of `extra_hosts` has the form `ADDRESS NAME...`.
+pub fn hosts(extra_hosts: &[String], hostname: &str, addresses: &[IpAddr]) -> String {
+    let mut text = STANDARD_LINES.to_string();
+    for entry in extra_hosts {
+        let mut words = entry.split_whitespace();
+        let Some(address) = words.next() else { continue };
+        text.extend(words.map(|name| format!("{address}\t{name}\n")));
+    }
+    let names = match hostname.split_once('.') {
+        Some((short, _)) => format!("{hostname} {short}"),
+        None => hostname.to_string(),
+    };
+    text.extend(addresses.iter().map(|address| format!("{address}\t{names}\n")));
+    text
+}
+
+/// The address for `host-gateway` in Docker's `daemon.json`, if it has one.
+pub fn configured_gateway(daemon_json: &str) -> Option<String> {
+    let settings: serde_json::Value = serde_json::from_str(daemon_json).ok()?;
+    let address = settings["host-gateway-ip"]
+        .as_str()
+        .or(settings["host-gateway-ips"][0].as_str());
+    address.map(str::to_string)
+}

@@ -1,0 +1,95 @@
+//! Decides when to delete a task's files (secrets, configs, resolv.conf): once the task's container has ended or will never start.
+//! `core/plan.rs` decides when to remove the container itself.
+
+use std::collections::BTreeSet;
+
+use skep_docker::core::container::Phase;
+use skep_model::TaskState;
+use skep_model::desired::Desired;
+
+use super::plan::Observed;
+
+/// Returns the tasks in `made` whose container has ended or will never start. Until the managers have been heard, an unknown task may
+/// belong to an earlier session.
+pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed) -> Vec<String> {
+    let tasks = &desired.items.tasks;
+    let is_needed = |id: &String| {
+        let phases = || {
+            let containers = observed.containers.values().filter(|c| c.task_id == *id);
+            containers.map(|c| &c.phase)
+        };
+        if observed.awaits_engine(id) || phases().any(|p| matches!(p, Phase::Running { .. })) {
+            return true;
+        }
+        match tasks.get(id) {
+            Some(task) => {
+                !task.is_leaving()
+                    && observed.state_of(task) <= TaskState::Running as i32
+                    && !phases().any(|p| matches!(p, Phase::Exited { .. }))
+            }
+            None => !desired.complete,
+        }
+    };
+    made.iter().filter(|id| !is_needed(id)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_docker::core::container::{Container, Health};
+    use skep_model::{Items, TaskItem};
+
+    use super::*;
+
+    /// Whether a task's files are left over. `known` has its desired and its observed state, and `phase` is that of its container.
+    fn is_left(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
+        let mut items = Items::default();
+        if let Some((desired_state, observed_state)) = known {
+            items.put(TaskItem {
+                id: "t1".into(),
+                desired_state: desired_state as i32,
+                observed_state: observed_state as i32,
+                ..TaskItem::default()
+            });
+        }
+        let desired = Desired {
+            items: Arc::new(items),
+            complete,
+            ..Desired::default()
+        };
+        let container = phase.map(|phase| Container {
+            id: "c1".into(),
+            task_id: "t1".into(),
+            phase,
+            health: Health::Unchecked,
+            is_data_elsewhere: false,
+            dynamic_ports: Vec::new(),
+        });
+        let observed = Observed {
+            containers: container.into_iter().map(|c| (c.id.clone(), c)).collect(),
+            ..Observed::default()
+        };
+        !leftover(&BTreeSet::from(["t1".to_string()]), &desired, &observed).is_empty()
+    }
+
+    #[test]
+    fn files_stay_while_a_container_reads_them_or_will() {
+        use TaskState::{Preparing, Ready, Rejected, Running, Shutdown};
+        let running = || Some(Phase::Running { pid: 1 });
+        assert!(!is_left(Some((Running, Preparing)), None, true));
+        assert!(!is_left(Some((Ready, Ready)), Some(Phase::Created), true));
+        assert!(!is_left(Some((Running, Running)), running(), true));
+        assert!(!is_left(Some((Shutdown, Running)), running(), true));
+        assert!(!is_left(None, running(), true));
+        assert!(!is_left(None, None, false));
+        assert!(is_left(None, None, true));
+        assert!(is_left(Some((Running, Rejected)), None, true));
+        assert!(is_left(
+            Some((Running, Running)),
+            Some(Phase::Exited { code: 0 }),
+            true
+        ));
+        assert!(is_left(Some((Shutdown, Ready)), Some(Phase::Created), true));
+    }
+}

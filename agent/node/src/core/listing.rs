@@ -1,0 +1,82 @@
+//! Compares the Docker Engine's container list with what the node already knows. Decides which containers to inspect, and which state
+//! to assume if an inspection fails.
+//!
+//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A starting container holds
+//! that lock while it waits for a volume's server. So the inspection hangs if that server does not answer.
+
+use skep_docker::core::container::{Container, Phase};
+
+/// Whether the row of the list tells something new about the container.
+pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
+    match (known.map(|known| (&known.phase, known.health)), &row.phase) {
+        (Some((Phase::Created, _)), Phase::Created) => false,
+        // The row of an exited container has no health.
+        (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
+        // A process id of 0 means that the known state came from the list, not from an inspection.
+        (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
+        _ => true,
+    }
+}
+
+/// The state of a container that is listed but cannot be inspected.
+pub fn without_inspection(known: Option<&Container>, row: Container) -> Container {
+    let Some(known) = known else { return row };
+    match (&known.phase, &row.phase) {
+        // The event of a container's end comes before the list shows the end.
+        (Phase::Exited { .. }, _) => known.clone(),
+        (Phase::Running { .. }, Phase::Running { .. }) => Container {
+            phase: known.phase.clone(),
+            ..row
+        },
+        (Phase::Running { .. }, Phase::Exited { .. }) => Container {
+            health: known.health,
+            ..row
+        },
+        (Phase::Running { .. }, Phase::Created) => known.clone(),
+        (Phase::Created, _) => row,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_docker::core::container::Health::{self, Healthy, Unchecked, Unhealthy};
+    use skep_docker::core::container::Phase::{Created, Exited, Running};
+
+    use super::*;
+
+    fn container(phase: Phase, health: Health) -> Container {
+        Container {
+            id: "c1".into(),
+            task_id: "t1".into(),
+            phase,
+            health,
+            is_data_elsewhere: false,
+            dynamic_ports: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_row_that_differs_needs_an_inspection() {
+        let known = container(Running { pid: 7 }, Healthy);
+        let row = container(Running { pid: 0 }, Healthy);
+        assert!(!is_news(Some(&known), &row));
+        assert!(is_news(None, &row));
+        assert!(is_news(Some(&row), &row));
+        assert!(is_news(Some(&known), &container(Running { pid: 0 }, Unhealthy)));
+        let ended = container(Exited { code: 1 }, Unchecked);
+        assert!(is_news(Some(&known), &ended));
+        assert!(!is_news(Some(&container(Exited { code: 1 }, Unhealthy)), &ended));
+    }
+
+    #[test]
+    fn a_row_moves_a_container_only_forward_and_keeps_what_rows_lack() {
+        let sick = container(Running { pid: 7 }, Unhealthy);
+        let after =
+            |known: &Container, phase, health| without_inspection(Some(known), container(phase, health));
+        assert_eq!(after(&sick, Running { pid: 0 }, Unhealthy), sick);
+        assert_eq!(after(&sick, Created, Unchecked), sick);
+        let ended = after(&sick, Exited { code: 1 }, Unchecked);
+        assert_eq!(ended, container(Exited { code: 1 }, Unhealthy));
+        assert_eq!(after(&ended, Running { pid: 0 }, Healthy), ended);
+    }
+}

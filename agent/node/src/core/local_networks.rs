@@ -1,0 +1,83 @@
+//! Selects a limited number of this node's local networks to report to the managers, so that new overlay networks avoid those subnets.
+//! `io/local_networks.rs` reads the networks from the kernel.
+
+use ipnet::{IpNet, Ipv4Net};
+use skep_model::Items;
+use skep_orchestrator::address::{is_exact, overlap, overlap_text};
+use skep_orchestrator::finding::Finding;
+
+/// A router may have a million routes; the managers are told only this many networks, the largest ones.
+const MOST: usize = 200;
+
+/// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.
+pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
+    let is_other = |net: &Ipv4Net| {
+        let first = net.network();
+        net.prefix_len() > 0 && !first.is_loopback() && !first.is_link_local() && !first.is_multicast()
+    };
+    let others: Vec<Ipv4Net> = routes.iter().copied().filter(is_other).collect();
+    let mut networks = Ipv4Net::aggregate(&others);
+    networks.sort_by_key(|net| (net.prefix_len(), net.network()));
+    networks.truncate(MOST);
+    networks.sort();
+    networks.iter().map(ToString::to_string).collect()
+}
+
+/// Finds swarm networks with containers on this node whose subnets overlap the node's own networks.
+pub fn overlaps(items: &Items, local: &[String]) -> Vec<Finding> {
+    let local: Vec<IpNet> = local
+        .iter()
+        .filter_map(|text| text.parse().ok())
+        .filter(is_exact)
+        .collect();
+    let networks = items.networks.values().filter(|network| !network.is_node_local());
+    let subnets = networks.flat_map(|network| network.ipam.iter().map(move |ipam| (network, &ipam.subnet)));
+    let findings = subnets.filter_map(|(network, subnet)| {
+        let subnet: IpNet = subnet.parse().ok()?;
+        let own = local.iter().find(|own| overlap(own, &subnet))?;
+        let text = overlap_text(own, &subnet, &network.name);
+        let (text, remedy) = text.rsplit_once(": ")?;
+        Some(Finding::warning(
+            "overlap",
+            text.replacen("its own", "this host's own", 1),
+            remedy,
+        ))
+    });
+    findings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_network_is_told_once() {
+        let routes = [
+            "0.0.0.0/0",
+            "192.168.50.0/24",
+            "172.17.0.0/16",
+            "10.1.2.0/24",
+            "10.1.0.0/16",
+            "10.8.0.2/32",
+            "169.254.0.0/16",
+            "127.0.0.0/8",
+            "192.168.50.0/24",
+        ];
+        let routes = routes.map(|text| text.parse().unwrap());
+        assert_eq!(
+            local_networks(&routes),
+            ["10.1.0.0/16", "10.8.0.2/32", "172.17.0.0/16", "192.168.50.0/24"]
+        );
+    }
+
+    #[test]
+    fn of_many_the_largest_are_told() {
+        let mut routes: Vec<Ipv4Net> = (0..250)
+            .map(|part| format!("10.0.{part}.1/32").parse().unwrap())
+            .collect();
+        routes.push("192.168.0.0/16".parse().unwrap());
+        let told = local_networks(&routes);
+        assert_eq!(told.len(), MOST);
+        assert!(told.contains(&"192.168.0.0/16".to_string()));
+    }
+}

@@ -1,0 +1,113 @@
+//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when there is a new
+//! detail, such as an obstacle to starting or a failed health check. `core/plan.rs` derives the states.
+
+use std::collections::BTreeMap;
+
+use skep_model::{Items, TaskReport, TaskState, TaskStatus};
+
+/// What the managers were told in one session, by task id.
+#[derive(Debug, Default)]
+pub struct Reported(BTreeMap<String, TaskStatus>);
+
+impl Reported {
+    /// The reports that the managers lack. They count as sent from now on.
+    pub fn take_due(&mut self, items: &Items, statuses: &BTreeMap<String, TaskStatus>) -> Vec<TaskReport> {
+        self.0.retain(|id, _| items.tasks.contains_key(id));
+        let mut reports = Vec::new();
+        for (id, task) in &items.tasks {
+            let Some(status) = statuses.get(id) else { continue };
+            if is_news(status, task.observed_state, self.0.get(id)) {
+                self.0.insert(id.clone(), status.clone());
+                reports.push(TaskReport {
+                    task_id: id.clone(),
+                    status: status.clone(),
+                });
+            }
+        }
+        reports
+    }
+
+    /// Forgets the reports that the managers' items do not show yet, so that these reports are due again.
+    pub fn forget_unconfirmed(&mut self, items: &Items) {
+        let observed = |id: &String| items.tasks.get(id).map(|task| task.observed_state);
+        self.0.retain(|id, sent| observed(id) >= Some(sent.state));
+    }
+}
+
+fn is_news(status: &TaskStatus, observed_state: i32, sent: Option<&TaskStatus>) -> bool {
+    let known = sent.map_or(0, |sent| sent.state).max(observed_state);
+    let is_stuck = status.state < TaskState::Running as i32 && !status.err.is_empty();
+    let is_told = sent.is_some_and(|sent| (sent.unhealthy, &sent.err) == (status.unhealthy, &status.err));
+    status.state > known || (status.state == known && (is_stuck || status.unhealthy) && !is_told)
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::TaskItem;
+    use skep_model::TaskState::{Preparing, Running, Starting};
+
+    use super::*;
+
+    fn items(observed: TaskState) -> Items {
+        Items::of(TaskItem {
+            id: "t1".into(),
+            observed_state: observed as i32,
+            ..TaskItem::default()
+        })
+    }
+
+    fn status(state: TaskState, err: &str, unhealthy: bool) -> TaskStatus {
+        TaskStatus {
+            state: state as i32,
+            err: err.into(),
+            unhealthy,
+            ..TaskStatus::default()
+        }
+    }
+
+    fn is_due(reported: &mut Reported, observed: TaskState, status: &TaskStatus) -> bool {
+        let statuses = BTreeMap::from([("t1".to_string(), status.clone())]);
+        !reported.take_due(&items(observed), &statuses).is_empty()
+    }
+
+    #[test]
+    fn a_running_task_that_becomes_unhealthy_is_reported_once() {
+        let mut reported = Reported::default();
+        assert!(is_due(&mut reported, Starting, &status(Running, "", false)));
+        assert!(!is_due(&mut reported, Running, &status(Running, "", false)));
+        let sick = status(Running, "unhealthy", true);
+        assert!(is_due(&mut reported, Running, &sick));
+        reported.forget_unconfirmed(&items(Running));
+        assert!(!is_due(&mut reported, Running, &sick));
+        assert!(
+            is_due(&mut Reported::default(), Running, &sick),
+            "in a new session"
+        );
+    }
+
+    #[test]
+    fn each_new_obstacle_is_reported() {
+        let mut reported = Reported::default();
+        let mut is_due = |err| is_due(&mut reported, Preparing, &status(Preparing, err, false));
+        assert_eq!(["", "a", "a", "b"].map(&mut is_due), [false, true, false, true]);
+    }
+
+    #[test]
+    fn a_report_is_repeated_until_the_managers_show_it() {
+        let (mut reported, running) = (Reported::default(), status(Running, "", false));
+        assert!(is_due(&mut reported, Starting, &running));
+        assert!(!is_due(&mut reported, Starting, &running));
+        reported.forget_unconfirmed(&items(Starting));
+        assert!(is_due(&mut reported, Starting, &running));
+        reported.forget_unconfirmed(&items(Running));
+        assert!(!is_due(&mut reported, Running, &running));
+    }
+
+    #[test]
+    fn tasks_that_are_gone_are_forgotten() {
+        let mut reported = Reported::default();
+        assert!(is_due(&mut reported, Starting, &status(Running, "", false)));
+        reported.take_due(&Items::default(), &BTreeMap::new());
+        assert!(reported.0.is_empty());
+    }
+}

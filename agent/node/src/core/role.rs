@@ -1,0 +1,201 @@
+//! Decides when to renew a node's certificate, and whether to accept the new one. Also decides the sequence of steps after
+//! `docker node promote` and `demote`. `member/role.rs` carries out the steps and reports their errors.
+
+use std::time::Duration;
+
+use skep_model::{CertNames, SwarmItem};
+
+/// The current state of this node's certificate and manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Own {
+    /// The Raft id that the certificate names; 0 for a worker.
+    pub certified: u64,
+    /// SHA-256 of the PEM of the roots it trusts.
+    pub trust_digest: Vec<u8>,
+    /// The certificate is due for renewal.
+    pub due: bool,
+    /// The Raft id of the running manager.
+    pub raft_id: Option<u64>,
+    /// The running manager is a Raft member, and the others look for it at its own address.
+    pub member: bool,
+    /// Raft id of the manager that this node had when its agent ended, until it is started again.
+    pub stored: Option<u64>,
+    /// Starting the manager has just failed, so another step may have to come first.
+    pub is_refused: bool,
+    /// The running manager stopped because its disk took no writes, and now there is room again.
+    pub is_stranded: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Get a new certificate, which carries the role and the roots.
+    Renew,
+    /// End the manager, so that it starts again from what its disk has.
+    Restart,
+    /// Start the manager with this Raft id.
+    Start(u64),
+    /// Ask the leader to add this manager to Raft, or to update its address.
+    Enter,
+    /// End the manager.
+    Stop,
+    Rest,
+}
+
+/// The next step towards what the managers say. `told` is absent before they said anything.
+///
+/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node is told after it has
+/// been removed from Raft. It then gets a worker's certificate, and ends the manager.
+///
+/// A node that was a manager before its restart starts that manager first, because the others may be waiting for its vote.
+pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
+    if own.is_stranded {
+        return Step::Restart;
+    }
+    if let Some(id) = own.stored.filter(|_| !own.is_refused) {
+        return Step::Start(id);
+    }
+    let raft_id = told.map(|told| told.raft_id);
+    let other_role = raft_id.is_some_and(|id| id != own.certified);
+    let other_roots = told.is_some_and(|told| told.trust_digest != own.trust_digest);
+    if other_role || other_roots || own.due {
+        return Step::Renew;
+    }
+    match (raft_id, own.raft_id.or(own.stored)) {
+        (Some(0), Some(_)) => Step::Stop,
+        // A manager of an earlier promotion.
+        (Some(id), Some(running)) if id != running => Step::Stop,
+        (Some(id), None) if id != 0 => Step::Start(id),
+        (_, Some(id)) if own.stored.is_some() => Step::Start(id),
+        (_, Some(_)) if !own.member => Step::Enter,
+        _ => Step::Rest,
+    }
+}
+
+/// How long a certificate is used before it is renewed: 50 to 80 % of its life, chosen by `chance` (0 to 1).
+pub fn term(names: &CertNames, chance: f64) -> Duration {
+    let life = u64::try_from(names.not_after.saturating_sub(names.issued)).unwrap_or(0);
+    Duration::from_secs(life).mul_f64(0.5 + 0.3 * chance.clamp(0.0, 1.0))
+}
+
+/// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this node's clock (`now`, Unix
+/// seconds).
+pub fn may_replace(old: &CertNames, new: &CertNames, now: i64) -> bool {
+    new.not_after > now || old.not_after <= now
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{Moment, Subject};
+
+    use super::*;
+
+    fn names(issued: i64, not_after: i64) -> CertNames {
+        CertNames {
+            subject: Subject {
+                node_id: "n1".into(),
+                cluster_id: "c1".into(),
+                raft_id: 0,
+                since: Moment::default(),
+            },
+            issued,
+            not_after,
+            key: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_renewed_after_half_of_its_life_or_more() {
+        let day = 86_400;
+        let names = names(1_800_000_000, 1_800_000_000 + 90 * day);
+        let days = |chance| term(&names, chance).as_secs() / day.unsigned_abs();
+        assert_eq!((days(0.0), days(1.0), days(7.0)), (45, 72, 72));
+    }
+
+    #[test]
+    fn one_that_lasts_is_not_given_up_for_one_that_has_ended() {
+        let (ended, lasts) = (names(0, 100), names(0, 300));
+        assert!(!may_replace(&lasts, &ended, 200));
+        assert!(may_replace(&ended, &lasts, 200));
+        assert!(may_replace(&lasts, &names(0, 250), 200));
+        // By a clock that is far ahead, all certificates have expired.
+        assert!(may_replace(&ended, &lasts, 400) && may_replace(&lasts, &ended, 400));
+    }
+
+    fn own(certified: u64, raft_id: Option<u64>, member: bool) -> Own {
+        Own {
+            certified,
+            trust_digest: vec![1],
+            due: false,
+            raft_id,
+            member,
+            stored: None,
+            is_refused: false,
+            is_stranded: false,
+        }
+    }
+
+    fn told(raft_id: u64) -> SwarmItem {
+        SwarmItem {
+            raft_id,
+            trust_digest: vec![1],
+            ..SwarmItem::default()
+        }
+    }
+
+    #[test]
+    fn a_promotion_and_a_demotion_take_their_steps_in_order() {
+        let manager = Some(&told(4)).cloned();
+        let up = |own: &Own| next(own, manager.as_ref());
+        assert_eq!(up(&own(0, None, false)), Step::Renew);
+        assert_eq!(up(&own(2, None, false)), Step::Renew);
+        assert_eq!(up(&own(4, None, false)), Step::Start(4));
+        assert_eq!(up(&own(4, Some(4), false)), Step::Enter);
+        assert_eq!(up(&own(4, Some(4), true)), Step::Rest);
+        assert_eq!(up(&own(4, Some(2), true)), Step::Stop);
+        let worker = told(0);
+        let down = |own: &Own| next(own, Some(&worker));
+        assert_eq!(down(&own(4, Some(4), true)), Step::Renew);
+        assert_eq!(down(&own(0, Some(4), true)), Step::Stop);
+        assert_eq!(down(&own(0, None, false)), Step::Rest);
+    }
+
+    #[test]
+    fn a_manager_starts_again_whatever_is_said_until_it_was_tried() {
+        let mut own = own(4, None, false);
+        own.stored = Some(4);
+        for told in [None, Some(&told(4)), Some(&told(0))] {
+            assert_eq!(next(&own, told), Step::Start(4));
+        }
+        own.is_refused = true;
+        assert_eq!(next(&own, None), Step::Start(4));
+        assert_eq!(next(&own, Some(&told(4))), Step::Start(4));
+        // Demoted while it was away.
+        assert_eq!(next(&own, Some(&told(0))), Step::Renew);
+        own.certified = 0;
+        assert_eq!(next(&own, Some(&told(0))), Step::Stop);
+    }
+
+    #[test]
+    fn a_manager_whose_disk_was_full_starts_again() {
+        let mut own = own(4, Some(4), true);
+        own.is_stranded = true;
+        assert_eq!(next(&own, Some(&told(4))), Step::Restart);
+        (own.is_stranded, own.raft_id, own.stored) = (false, None, Some(4));
+        assert_eq!(next(&own, Some(&told(4))), Step::Start(4));
+    }
+
+    #[test]
+    fn other_roots_or_its_time_renew_a_certificate() {
+        let mut rotated = told(0);
+        rotated.trust_digest = vec![2];
+        assert_eq!(next(&own(0, None, false), Some(&rotated)), Step::Renew);
+        let mut due = own(4, Some(4), true);
+        due.due = true;
+        assert_eq!(next(&due, None), Step::Renew);
+    }
+
+    #[test]
+    fn a_node_keeps_its_role_until_it_has_assignments() {
+        assert_eq!(next(&own(4, Some(4), true), None), Step::Rest);
+    }
+}

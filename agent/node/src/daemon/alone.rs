@@ -1,0 +1,95 @@
+//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if the swarm still
+//! works. `core/own_addresses.rs` chooses the node's addresses, and `control/src/run/alone.rs` changes the stored swarm.
+
+use skep_api::{ApiError, InitRequest};
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_host::core::own_addresses::OwnAddresses;
+use skep_manager::{UnlockKey, state_dir};
+use skep_model::restore::AddressOptions;
+use skep_orchestrator::trust;
+
+use super::errors::{error, not_in_a_swarm};
+use super::reconnect::move_in_ledger;
+use super::{Daemon, Slot, restart};
+use crate::common::View;
+use crate::member::Start;
+
+impl Daemon {
+    /// Containers and forwarding go on meanwhile. On an error the membership is taken up again as it is stored.
+    pub(super) async fn go_on_alone(&self, request: InitRequest, mut slot: Slot) -> Result<String, ApiError> {
+        if let Some(member) = slot.as_ref()
+            && let Some(address) = led_by(member.view()).await
+        {
+            return Err(error(
+                409,
+                format!(
+                    "the swarm works: the manager at {address} has a leader. `--force-new-cluster` is for a swarm that lost most of its \
+                     managers. To take this one out, run `docker swarm leave --force`. To go on with the data of this one, have the others \
+                     leave first"
+                ),
+            ));
+        }
+        let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
+        let lock = restart::lock_of(member)?;
+        let options = AddressOptions {
+            listen: request.listen_addr,
+            advertise: request.advertise_addr,
+            data_path: request.data_path_addr,
+        };
+        let (_, own) = self.own_addresses(member.view(), lock.as_ref(), &options, None)?;
+        let member = slot.take().ok_or_else(not_in_a_swarm)?;
+        self.suspend(member).await;
+        match self.restart_alone(own, lock.clone()).await {
+            Ok(start) => {
+                let node_id = start.identity.node_id.clone();
+                self.begin(start, slot).await;
+                Ok(node_id)
+            }
+            Err(failure) => {
+                restart::take_up(self, lock, &mut slot).await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn restart_alone(&self, own: OwnAddresses, lock: Option<UnlockKey>) -> Result<Start, ApiError> {
+        self.store_nat(&own)?;
+        let state_dir = &self.common.state_dir;
+        let failed = |failure: skep_manager::RunError| error(500, chain(&failure));
+        let after = in_place(|| state_dir::take_back(state_dir)).map_err(failed)?;
+        let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
+        let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
+        let desired = move_in_ledger(state_dir, &identity.node_id, own.data_path)?;
+        let running = skep_manager::force_new_cluster(
+            state_dir,
+            &identity,
+            lock.clone(),
+            listen,
+            advertise,
+            after,
+            self.common.newest_level,
+        )
+        .await
+        .map_err(failed)?;
+        let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
+        let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let roster = trust::roster(&running.manager.state().borrow());
+        let mut start = restart::start(facts, identity, Some(running), lock, desired);
+        // The ledger may come from a swarm that went on without this manager. The node would then distrust its own manager.
+        start.managers.roster = roster;
+        // A ledger that was lost does not have the address.
+        start.data_path_address = own.data_path.to_string();
+        Ok(start)
+    }
+}
+
+/// The address of another manager whose swarm works, as far as this node can tell.
+async fn led_by(view: &View) -> Option<String> {
+    match view.manager() {
+        Some(manager) => manager.led_elsewhere().await,
+        // A worker that was a manager before the swarm went on without it.
+        None => view.link.borrow().manager.clone(),
+    }
+}

@@ -1,0 +1,205 @@
+//! Reports this node's swarm state for `docker info`, and passes the Docker API's other requests to the files in `daemon/`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use skep_api::{
+    Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member as Who, Membership,
+    NodeDaemon,
+};
+use skep_common::blocking::in_place;
+use skep_manager::state_dir::kept;
+use skep_manager::{Manager, UnlockKey};
+use skep_model::restore::ReconnectRequest;
+use skep_model::restore::RestoreRequest;
+use skep_model::{Flow, Items};
+use skep_network::core::host_ports::PortRecord;
+use skep_network::core::ports::protocol_name;
+use skep_orchestrator::finding::Finding;
+use skep_orchestrator::sockets::Sockets;
+use skep_volume::requests;
+use tokio::net::TcpStream;
+use tokio::sync::{broadcast, watch};
+
+use super::{Daemon, State, attach, dial, errors, managers, page, reach, restart};
+use crate::common::View;
+
+#[async_trait]
+impl NodeDaemon for Daemon {
+    fn membership(&self) -> Membership {
+        match &*self.state.borrow() {
+            State::Starting => Membership::Pending { error: String::new() },
+            State::Inactive => Membership::Inactive,
+            State::Pending(error) | State::Leaving(error) => Membership::Pending { error: error.clone() },
+            State::Locked(node_id) => Membership::Locked {
+                node_id: node_id.clone(),
+            },
+            State::Broken(error, _) => Membership::Broken { error: error.clone() },
+            State::Member(view) => match view.manager() {
+                Some(manager) => Membership::Manager(who(view), manager),
+                None => match &*view.duty.borrow() {
+                    duty if duty.is_starting => Membership::Pending {
+                        error: duty.error.clone(),
+                    },
+                    _ => Membership::Worker(who(view)),
+                },
+            },
+        }
+    }
+
+    async fn started(&self) {
+        self.wait_for_manager().await;
+    }
+
+    async fn settled(&self) {
+        drop(self.turn().await);
+    }
+
+    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+        let mut state = self.state.subscribe();
+        loop {
+            let mut managers = match &*state.borrow_and_update() {
+                State::Member(view) => view.manager.subscribe(),
+                _ => watch::Sender::new(None).subscribe(),
+            };
+            let is_other =
+                |now: &Option<Arc<Manager>>| now.as_ref().map(Arc::as_ptr) != known.map(Arc::as_ptr);
+            let other = async {
+                let now = managers.wait_for(is_other).await;
+                now.ok().map(|now| now.clone())
+            };
+            tokio::select! {
+                // Outside of a swarm the channel is closed, and only a new state ends the wait.
+                Some(manager) = other => return manager,
+                Ok(()) = state.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    fn has_kept_store(&self) -> bool {
+        !in_place(|| kept(&self.common.state_dir)).is_empty()
+    }
+
+    async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
+        let slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if request.force_new_cluster && slot.is_some() {
+            return self.go_on_alone(request, slot).await;
+        }
+        self.make_swarm(request, slot).await
+    }
+
+    async fn join(&self, request: JoinRequest) -> Result<(), ApiError> {
+        self.refuse_if_broken()?;
+        self.join_swarm(request).await
+    }
+
+    async fn leave(&self, force: bool) -> Result<(), ApiError> {
+        self.leave_swarm(force).await
+    }
+
+    async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
+        restart::unlock(self, key).await
+    }
+
+    async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError> {
+        self.restore_swarm(request, backup).await
+    }
+
+    async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError> {
+        self.reconnect_to(request).await
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let findings = self.view().map(|view| reach::findings(&view)).unwrap_or_default();
+        findings.iter().map(Finding::line).collect()
+    }
+
+    fn items(&self) -> Arc<Items> {
+        self.view()
+            .map(|view| view.desired.borrow().items.clone())
+            .unwrap_or_default()
+    }
+
+    fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
+        let port = |record: &PortRecord| HostPort {
+            protocol: protocol_name(record.port().protocol),
+            host: (record.host_ip, record.host_port).into(),
+            container_port: record.container_port,
+        };
+        let locals = self.common.driver.locals().borrow().clone();
+        locals
+            .iter()
+            .map(|(id, local)| (id.clone(), local.ports.iter().map(port).collect()))
+            .collect()
+    }
+
+    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+        // The driver knows the twins before the network is up.
+        let twins = self.view().map(|_| self.common.driver.twins().borrow().clone());
+        twins.unwrap_or_default()
+    }
+
+    async fn attach(
+        &self,
+        network: &str,
+        names: Vec<String>,
+        links: BTreeMap<String, String>,
+        wished: &Addresses,
+    ) -> Result<GrantedAttachment, ApiError> {
+        attach::attach(&self.member_view()?, network, names, links, wished).await
+    }
+
+    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+        attach::attached(&self.member_view()?, attachment_id, container_id).await
+    }
+
+    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
+        attach::detach(&self.member_view()?, attachment_id).await
+    }
+
+    async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
+        dial::dial(&self.member_view()?, container_id, port).await
+    }
+
+    fn check_route_label(&self, key: &str) -> Result<(), String> {
+        skep_gateway::core::supported::check_own(key)
+    }
+
+    fn sockets(&self) -> Sockets {
+        self.common.sockets()
+    }
+
+    async fn page(&self, path: &str) -> Option<serde_json::Value> {
+        page::page(self, path).await
+    }
+
+    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+        page::talk(self).await
+    }
+
+    async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+        page::order(self, path).await
+    }
+
+    async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
+        let view = self.member_view()?;
+        let manager = view
+            .manager()
+            .ok_or_else(|| errors::error(503, page::NO_MANAGER))?;
+        let answer = requests::handle_request(&manager, &view.node_id, request).await;
+        answer.map_err(|error| errors::error(409, format!("{error:#}")))
+    }
+}
+
+fn who(view: &View) -> Who {
+    Who {
+        node_id: view.node_id.clone(),
+        cluster_id: view.cluster_id.clone(),
+        address: view.address.clone(),
+        managers: managers(view),
+    }
+}

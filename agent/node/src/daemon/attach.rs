@@ -1,0 +1,175 @@
+//! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails if the address or this
+//! node's network is not ready in time. `member/attachments.rs` releases the address.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_api::{Addresses, ApiError, GrantedAttachment};
+use skep_docker::core::autostart::NOT_UP;
+use skep_host::causes::chain;
+use skep_model::id::object_id;
+use skep_model::{Address, Change, CreateAttachment, NetworkItem, UpdateAttachment, v4, v6};
+use skep_network::Network;
+
+use super::errors::{client, control, error};
+use crate::common::View;
+use crate::core::condition::{Condition, Part};
+
+/// How long the assignments may take to bring what was granted.
+const FOLLOW: Duration = Duration::from_secs(10);
+/// How long a node's network may take to come up on a slow or overloaded machine.
+const NETWORK_START: Duration = Duration::from_secs(60);
+
+pub async fn attach(
+    view: &View,
+    network: &str,
+    names: Vec<String>,
+    links: BTreeMap<String, String>,
+    wished: &Addresses,
+) -> Result<GrantedAttachment, ApiError> {
+    let request = CreateAttachment {
+        id: object_id(rand::random()),
+        node_id: view.node_id.clone(),
+        network: network.to_string(),
+        names,
+        links,
+        address: wished.v4.clone(),
+        address_v6: wished.v6.clone(),
+        sources: wished.sources.clone(),
+    };
+    let id = request.id.clone();
+    match view.manager() {
+        Some(manager) => manager
+            .propose(Change::CreateAttachment(request))
+            .await
+            .map_err(|e| control(&e))?,
+        None => view
+            .client
+            .create_attachment(request)
+            .await
+            .map_err(|e| client(&e))?,
+    };
+    match place(view, &id).await {
+        Ok((addresses, item, engine_network_id)) => Ok(GrantedAttachment {
+            attachment_id: id,
+            addresses,
+            network: item,
+            engine_network_id,
+        }),
+        Err(failure) => {
+            if let Err(second) = detach(view, &id).await {
+                tracing::warn!(error = %chain(&second), "give a reservation back");
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// Waits until this node knows the reservation, then makes the network exist.
+async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String), ApiError> {
+    let known = view.until(&view.desired, |desired| {
+        desired.items.attachments.contains_key(id)
+    });
+    let known = tokio::time::timeout(FOLLOW, known).await.ok().flatten();
+    let desired = known.ok_or_else(|| {
+        error(
+            503,
+            "the managers did not tell this node of the new address in time",
+        )
+    })?;
+    let attachment = desired.items.attachments.get(id);
+    let attachment = attachment.ok_or_else(|| error(500, "the reservation is gone"))?;
+    let item = desired
+        .items
+        .networks
+        .get(&attachment.network.network_id)
+        .ok_or_else(|| {
+            error(
+                500,
+                format!("network {} not found", attachment.network.network_id),
+            )
+        })?;
+    let network = network_of(view).await?;
+    let mut applied = network.applied();
+    if tokio::time::timeout(FOLLOW, applied.wait_for(|&at| at >= desired.index))
+        .await
+        .is_err()
+    {
+        return Err(error(503, "the data plane of this node does not follow"));
+    }
+    let engine_id = network
+        .ensure_twin(item)
+        .await
+        .map_err(|e| error(500, chain(&e)))?;
+    Ok((addresses(&attachment.network.addresses), item.clone(), engine_id))
+}
+
+/// Right after an init or a join the network is still coming up: who asks for it waits, unless it has failed.
+async fn network_of(view: &View) -> Result<Arc<Network>, ApiError> {
+    let has_failed = |condition: &Condition| condition.problem(Part::NetworkStart).is_some();
+    let up = async {
+        tokio::select! {
+            up = view.until(&view.network, Option::is_some) => up.flatten(),
+            _ = view.until(&view.condition, has_failed) => None,
+        }
+    };
+    let up = tokio::time::timeout(NETWORK_START, up).await;
+    up.map_err(|_| error(503, "the network of this node is still coming up"))?
+        .ok_or_else(|| {
+            let why = view.problem(Part::NetworkStart);
+            let why = why.as_deref().unwrap_or("it has stopped");
+            error(503, format!("{NOT_UP}: {why}"))
+        })
+}
+
+fn addresses(given: &[Address]) -> Addresses {
+    Addresses {
+        v4: v4(given).map_or_else(String::new, |address| address.to_string()),
+        v6: v6(given).map_or_else(String::new, |address| address.to_string()),
+        sources: None,
+    }
+}
+
+pub async fn attached(view: &View, id: &str, container_id: &str) -> Result<(), ApiError> {
+    update(view, id, Some(container_id.to_string())).await
+}
+
+pub async fn detach(view: &View, id: &str) -> Result<(), ApiError> {
+    update(view, id, None).await
+}
+
+/// Without a container the reservation goes. Returns when this node's items show the change, because the client's next request
+/// finds the container's attachments there.
+async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
+    let request = UpdateAttachment {
+        id: id.to_string(),
+        node_id: view.node_id.clone(),
+        remove: container_id.is_none(),
+        container_id: container_id.clone(),
+        stopped: None,
+    };
+    match view.manager() {
+        Some(manager) => manager
+            .propose(Change::UpdateAttachment(request))
+            .await
+            .map_err(|e| control(&e))?,
+        None => view
+            .client
+            .update_attachment(request)
+            .await
+            .map_err(|e| client(&e))?,
+    };
+    let is_shown = view.until(&view.desired, |desired| {
+        let attachment = desired.items.attachments.get(id);
+        attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
+    });
+    if tokio::time::timeout(FOLLOW, is_shown).await.is_err() {
+        // The change is stored, so the request has not failed.
+        tracing::warn!(
+            attachment = id,
+            "the managers did not tell this node of a changed attachment in time"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! Handles a node with missing or damaged files, and a node that crashed during init, join or leave. Decides which requests the node
+//! refuses, and when leaving needs `--force`. `control/src/run/whole.rs` checks the files.
+//!
+//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the assignments stored on disk.
+
+use std::path::Path;
+
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_manager::{Identity, RunError, Step, WAY_BACK, state_dir};
+use skep_model::Role;
+use skep_model::desired::Desired;
+
+use super::errors::error;
+use super::{Daemon, State};
+use crate::io::ledger::Ledger;
+use crate::member::{Member, Start};
+
+/// Goes on with what there is. Without its certificate the node talks to no manager.
+pub(super) fn take_up(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
+    let mut text = chain(failure);
+    if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
+        text = format!("{text}. {WAY_BACK}");
+    }
+    tracing::error!(error = text, "what this node stored of its swarm");
+    // What is left of an init, a join or a leave is no membership.
+    let rest = match failure {
+        RunError::Unfinished { .. } => None,
+        _ => rest(daemon),
+    };
+    let view = rest.map(|start| {
+        let member = Member::start(&daemon.common, start);
+        let view = member.view().clone();
+        *slot = Some(member);
+        view
+    });
+    daemon.state.send_replace(State::Broken(text, view));
+}
+
+fn rest(daemon: &Daemon) -> Option<Start> {
+    let state_dir = &daemon.common.state_dir;
+    let desired = Ledger::new(state_dir).found()?;
+    let swarm = desired.items.swarm.as_ref()?.clone();
+    let identity = Identity::load(state_dir, None).ok().flatten();
+    let address = desired.underlay_of(&desired.node_id)?.to_string();
+    Some(Start {
+        identity: identity.unwrap_or_else(|| nobody(&desired, &swarm.cluster_id)),
+        managers: desired.managers().unwrap_or_default(),
+        running: None,
+        stored: None,
+        lock: None,
+        address: address.clone(),
+        advertise: String::new(),
+        data_path_address: address,
+        description: None,
+        desired,
+    })
+}
+
+/// With this no manager lets the node in.
+fn nobody(desired: &Desired, cluster_id: &str) -> Identity {
+    Identity {
+        node_id: desired.node_id.clone(),
+        cluster_id: cluster_id.to_string(),
+        role: Role::Worker,
+        raft_id: 0,
+        cert_pem: String::new(),
+        key_pem: String::new(),
+        root_pem: String::new(),
+    }
+}
+
+impl Daemon {
+    /// An init or a join that was cut short may be repeated; whatever else is broken has to be mended or left first.
+    pub(super) fn refuse_if_broken(&self) -> Result<(), ApiError> {
+        match &*self.state.borrow() {
+            State::Broken(text, Some(_)) => Err(error(503, text)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Leaving gives up what is there still, so it has to be asked for by `--force`. What is left of a step that was cut short may
+    /// go.
+    pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
+        let is_left_over = matches!(state_dir::unfinished(&self.common.state_dir), Ok(Some(_)));
+        match &*self.state.borrow() {
+            State::Broken(text, _) if !force && !is_left_over => Err(error(503, text)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Marks that this node leaves, so that the rest goes even after a crash.
+///
+/// # Errors
+/// When the disk does not take the mark. Then the node must not leave: it would be back after the next start.
+pub(super) fn mark_leave(state_dir: &Path) -> Result<(), ApiError> {
+    in_place(|| state_dir::begin(state_dir, Step::Leave)).map_err(|failure| {
+        let reason = chain(&failure);
+        error(
+            500,
+            format!(
+                "this node cannot leave, because its disk does not store that: {reason}. Repair the disk, or run `docker node rm --force` \
+                 for this node on a manager"
+            ),
+        )
+    })
+}

@@ -1,0 +1,150 @@
+//! Tells the managers that this node is leaving. Sets how long a worker or a manager waits for an answer, and tells the user what to
+//! run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
+//!
+//! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore keeps running Raft until a
+//! leader has removed it.
+
+use std::time::Duration;
+
+use skep_host::causes::chain;
+use skep_manager::ClientError;
+use skep_model::Code;
+use skep_orchestrator::planted::{Bug, is_planted};
+use tokio::time::{Instant, sleep};
+
+use crate::common::View;
+
+/// How long a node waits if no quorum depends on its word.
+const BRIEFLY: Duration = Duration::from_secs(5);
+/// How long a manager waits for the next leader and for the change of members.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The time between two reports of progress, and the pause after a refusal.
+const TICK: Duration = Duration::from_secs(1);
+
+/// `progress` gets a sentence for users while a manager waits.
+///
+/// # Errors
+/// The other managers still count this manager. The text says what to run there.
+pub(super) async fn tell(view: &View, progress: impl Fn(String)) -> Result<(), String> {
+    let leave = |patience| view.client.leave_within(patience);
+    if is_one_of_several_managers(view) {
+        let told = insist(leave, progress).await;
+        return told.map_err(|failure| advice(&view.node_id, &failure));
+    }
+    // The only manager has nobody to tell, and a manager that has stopped would not answer itself.
+    let manager = view.manager();
+    if manager.is_none_or(|manager| manager.leader().borrow().is_some())
+        && let Err(failure) = leave(BRIEFLY).await
+    {
+        tracing::warn!(error = %chain(&failure), "tell the managers");
+    }
+    Ok(())
+}
+
+fn is_one_of_several_managers(view: &View) -> bool {
+    if let Some(manager) = view.manager() {
+        let is_silent = is_planted(Bug::SilentLeave) && manager.leader().borrow().is_none();
+        return manager.has_peers() && !is_silent;
+    }
+    // The manager does not start, or was promoted a moment ago.
+    let told = view
+        .desired
+        .borrow()
+        .items
+        .swarm
+        .as_ref()
+        .map(|swarm| swarm.raft_id);
+    let is_manager = view.duty.borrow().is_starting || told.is_some_and(|raft_id| raft_id != 0);
+    is_manager && view.managers.borrow().addresses.len() > 1
+}
+
+/// Asks until a leader has taken this manager out, also after a refusal: a manager that the quorum needs may be restarting.
+async fn insist<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
+where
+    F: Future<Output = Result<(), ClientError>>,
+{
+    let end = Instant::now() + PATIENCE;
+    let left = || end.saturating_duration_since(Instant::now());
+    let asking = async {
+        loop {
+            match leave(left()).await {
+                // This node is a copy of another node's disk. The managers must keep the original.
+                Err(ClientError::Refused(refused)) if refused.code == Code::AlreadyExists as i32 => {
+                    return Ok(());
+                }
+                Err(failure) if left() > 2 * TICK => {
+                    tracing::info!(error = %chain(&failure), "cannot leave yet")
+                }
+                answer => return answer,
+            }
+            sleep(TICK).await;
+        }
+    };
+    let mut asking = std::pin::pin!(asking);
+    loop {
+        tokio::select! {
+            answer = &mut asking => return answer,
+            () = sleep(TICK) => progress(format!(
+                "this node is leaving its swarm, and waits up to {} s more for a leader to take it out of the managers",
+                left().as_secs()
+            )),
+        }
+    }
+}
+
+fn advice(node_id: &str, failure: &ClientError) -> String {
+    format!(
+        "this node has left its swarm, but the other managers still count it ({}). If they have a leader, run \
+         `docker node demote {node_id}` and then `docker node rm --force {node_id}` on one of them. If they have none, and no \
+         missing manager will return, run `docker swarm init --force-new-cluster` on one of them",
+        chain(failure)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use skep_model::Refused;
+
+    use super::*;
+
+    fn refusal(code: Code) -> ClientError {
+        ClientError::Refused(Refused {
+            code: code as i32,
+            message: "refused".to_string(),
+        })
+    }
+
+    /// The answer, the number of requests, and the reports of progress. The leader refuses the first `refusals` requests.
+    async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
+        let (asked, said) = (Cell::new(0), RefCell::new(Vec::new()));
+        let leave = |_| {
+            let is_refused = asked.replace(asked.get() + 1) < refusals;
+            std::future::ready(if is_refused { Err(refusal(code)) } else { Ok(()) })
+        };
+        let answer = insist(leave, |text| said.borrow_mut().push(text)).await;
+        (answer, asked.get(), said.take())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_asks_until_it_is_out_and_says_that_it_waits() {
+        let (answer, asked, said) = leave(Code::FailedPrecondition, 10).await;
+        assert!(answer.is_ok() && asked == 11);
+        assert!(said[0].contains("waits up to 29 s more"), "{said:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_gives_up_in_the_end_and_says_what_to_run() {
+        let (answer, asked, _) = leave(Code::FailedPrecondition, 100).await;
+        assert!(asked <= 30);
+        let text = advice("n1", &answer.unwrap_err());
+        assert!(text.contains("(refused)") && text.contains("`docker node demote n1`"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copied_disk_leaves_at_once_and_gives_no_advice_against_the_original() {
+        let (answer, asked, said) = leave(Code::AlreadyExists, 100).await;
+        assert!(answer.is_ok() && asked == 1 && said.is_empty());
+    }
+}

@@ -1,0 +1,381 @@
+//! Implements `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background. Chooses the node's
+//! addresses if the options omit them. `core/address.rs` validates the addresses.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use skep_api::{ApiError, InitRequest, JoinRequest};
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_host::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
+use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::io::system;
+use skep_manager::{InitParams, JoinError, JoinParams};
+use skep_model::NodeDescription;
+use skep_model::desired::Desired;
+use skep_network::io::nft;
+use skep_network::io::tool::ToolError;
+use skep_network::take_twins_away;
+use tokio::sync::oneshot;
+
+use super::errors::{already_in_a_swarm, error, join_timeout};
+use super::{Daemon, Slot, State};
+use crate::common::Common;
+use crate::io::{local_networks, nat};
+use crate::member::Start;
+
+/// Docker answers after this time, and goes on (moby daemon/cluster: swarmConnectTimeout).
+const JOIN_ANSWER: Duration = Duration::from_secs(20);
+
+/// Where this node listens and how others reach it.
+pub(super) struct Addresses {
+    pub(super) listen: SocketAddr,
+    pub(super) advertise: SocketAddr,
+    /// Empty = as `advertise`.
+    pub(super) data_path: String,
+}
+
+impl Addresses {
+    pub(super) fn own(&self) -> OwnAddresses {
+        OwnAddresses {
+            listen: self.listen,
+            advertise: self.advertise,
+            data_path: self.data_path.parse().unwrap_or(self.advertise.ip()),
+        }
+    }
+}
+
+impl Daemon {
+    /// Detects and stores whether the node is behind NAT with these addresses.
+    pub(super) fn store_nat(&self, own: &OwnAddresses) -> Result<(), ApiError> {
+        if !self.common.has_data_plane {
+            return Ok(());
+        }
+        let detected = nat::detect(own).map_err(|failure| {
+            let address = own.data_path;
+            error(
+                400,
+                format!(
+                    "this host does not have the address {address}, and cannot use it through NAT: {}",
+                    chain(&failure)
+                ),
+            )
+        })?;
+        if let Some(nat) = detected {
+            if nat.public.is_ipv6() {
+                let text = format!(
+                    "this host does not have the address {}, and Skep supports no NAT for IPv6",
+                    nat.public
+                );
+                return Err(error(400, text));
+            }
+            tracing::info!(public = %nat.public, local = %nat.local, "no interface has the advertised address: assuming one-to-one NAT");
+        }
+        in_place(|| nat::store(&self.common.state_dir, detected))
+            .map_err(|failure| error(500, format!("store the node's local address: {failure}")))
+    }
+
+    pub(super) async fn make_swarm(&self, request: InitRequest, slot: Slot) -> Result<String, ApiError> {
+        let slot = self.free(slot).await?;
+        let interfaces = interfaces()?;
+        let addresses = addresses(
+            &request.listen_addr,
+            &request.advertise_addr,
+            &request.data_path_addr,
+            &interfaces,
+        )?;
+        self.store_nat(&addresses.own())?;
+        let description = describe(&self.common).await;
+        let params = InitParams {
+            spec: request.spec,
+            default_address_pools: request.default_addr_pool,
+            subnet_size: request.subnet_size,
+            data_path_port: request.data_path_port,
+            address: addresses.advertise.ip().to_string(),
+            data_path_address: addresses.data_path.clone(),
+            description: description.clone(),
+            availability: request.availability,
+            newest_level: self.common.newest_level,
+            clock: self.common.clock.clone(),
+        };
+        let advertise = addresses.advertise.to_string();
+        let made = skep_manager::init(&self.common.state_dir, addresses.listen, &advertise, params).await;
+        let (running, identity) = made.map_err(|e| error(500, chain(&e)))?;
+        let node_id = identity.node_id.clone();
+        let start = Start {
+            identity,
+            managers: vec![advertise.clone()].into(),
+            advertise,
+            running: Some(running),
+            stored: None,
+            lock: None,
+            address: addresses.advertise.ip().to_string(),
+            data_path_address: addresses.data_path,
+            description: Some(description),
+            desired: Desired::default(),
+        };
+        self.begin(start, slot).await;
+        Ok(node_id)
+    }
+
+    pub(super) async fn join_swarm(self: &Daemon, request: JoinRequest) -> Result<(), ApiError> {
+        let slot = self.free(self.turn().await).await?;
+        let addresses = joining_addresses(&request).await?;
+        self.store_nat(&addresses.own())?;
+        self.state.send_replace(State::Pending(String::new()));
+        let (answer, answered) = oneshot::channel();
+        let daemon = self.clone();
+        tokio::spawn(async move {
+            let outcome = join(&daemon, request, addresses, slot).await;
+            if let Err(failure) = &outcome {
+                tracing::warn!(error = %chain(failure), "join");
+            }
+            // Nobody listens after the timeout.
+            drop(answer.send(outcome));
+        });
+        match tokio::time::timeout(JOIN_ANSWER, answered).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(error(500, "the join was given up")),
+            Err(_) => Err(join_timeout()),
+        }
+    }
+
+    /// For a swarm that this node is not in yet.
+    pub(super) async fn free(&self, slot: Slot) -> Result<Slot, ApiError> {
+        if slot.is_some() {
+            return Err(already_in_a_swarm());
+        }
+        if self.common.has_data_plane {
+            refuse_without_rules().await?;
+        }
+        // Local networks of an earlier one, which was not left as it should be, would block their names in this one.
+        let has_twins = !self.common.driver.twins().borrow().is_empty();
+        if has_twins && let Err(failure) = take_twins_away(&self.common.engine, &self.common.driver).await {
+            tracing::warn!(error = %chain(&failure), "remove local networks of an earlier swarm");
+        }
+        Ok(slot)
+    }
+}
+
+/// A host that does not take Skep's firewall rules would be a node without a network.
+async fn refuse_without_rules() -> Result<(), ApiError> {
+    match nft::check().await {
+        Ok(()) => Ok(()),
+        // The host is busy.
+        Err(failure @ ToolError::TimedOut(..)) => {
+            tracing::warn!(error = %chain(&failure), "try the firewall rules");
+            Ok(())
+        }
+        Err(failure) => {
+            let text = format!(
+                "the network of this node would not come up: {}. sudo skep doctor says what to do",
+                chain(&failure)
+            );
+            Err(error(503, text))
+        }
+    }
+}
+
+async fn join(
+    daemon: &Daemon,
+    request: JoinRequest,
+    addresses: Addresses,
+    slot: Slot,
+) -> Result<(), ApiError> {
+    let common = &daemon.common;
+    let description = describe(common).await;
+    let address = addresses.advertise.ip().to_string();
+    let params = JoinParams {
+        address: address.clone(),
+        data_path_address: addresses.data_path.clone(),
+        description: description.clone(),
+        availability: request.availability,
+        newest_level: common.newest_level,
+        clock: common.clock.clone(),
+    };
+    let advertise = addresses.advertise.to_string();
+    let remotes: Vec<String> = request.remote_addrs.iter().map(|r| with_port(r)).collect();
+    let joined = skep_manager::join(
+        &common.state_dir,
+        addresses.listen,
+        &advertise,
+        &remotes,
+        &request.join_token,
+        params,
+    )
+    .await;
+    let joined = match joined {
+        Ok(joined) => joined,
+        Err(failure) => {
+            daemon.state.send_replace(State::Inactive);
+            return Err(join_error(&failure));
+        }
+    };
+    let start = Start {
+        identity: joined.identity,
+        managers: joined.managers,
+        advertise,
+        running: joined.running,
+        stored: None,
+        lock: None,
+        address,
+        data_path_address: addresses.data_path,
+        description: Some(description),
+        desired: Desired::default(),
+    };
+    daemon.begin(start, slot).await;
+    Ok(())
+}
+
+fn join_error(failure: &JoinError) -> ApiError {
+    match failure {
+        JoinError::InvalidToken | JoinError::Fingerprint { .. } => error(400, chain(failure)),
+        other => error(503, chain(other)),
+    }
+}
+
+pub(super) fn with_port(remote: &str) -> String {
+    let bare: Result<IpAddr, _> = remote.parse();
+    match bare {
+        Ok(IpAddr::V6(v6)) => format!("[{v6}]:{DEFAULT_PORT}"),
+        _ if remote.contains(':') && !remote.ends_with(']') => remote.to_string(),
+        _ => format!("{remote}:{DEFAULT_PORT}"),
+    }
+}
+
+/// Looks up a manager. Prefers an address to which this host has a route, and then IPv4.
+pub(super) async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
+    let found = tokio::net::lookup_host(with_port(manager)).await;
+    let found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
+    let best = found.min_by_key(|address| (system::address_towards(*address).is_err(), address.is_ipv6()));
+    best.ok_or_else(|| error(400, format!("{manager} has no address")))
+}
+
+pub(super) fn interfaces() -> Result<Vec<Interface>, ApiError> {
+    system::interfaces().map_err(|e| error(500, chain(&e)))
+}
+
+fn bad_address(failure: AddressError) -> ApiError {
+    error(400, failure.to_string())
+}
+
+pub(super) fn addresses(
+    listen: &str,
+    advertised: &str,
+    data_path: &str,
+    interfaces: &[Interface],
+) -> Result<Addresses, ApiError> {
+    let listen = if listen.is_empty() { "0.0.0.0" } else { listen };
+    let listen: SocketAddr = parse(listen, DEFAULT_PORT, interfaces)
+        .map_err(|e| bad_address(e.of(AddressError::Listen)))?
+        .into();
+    // A listen address of its own is what a node is reached by, unless it says otherwise.
+    let own = listen.ip().to_string();
+    let advertised = if advertised.is_empty() && !listen.ip().is_unspecified() {
+        &own
+    } else {
+        advertised
+    };
+    let advertise: SocketAddr = advertise(advertised, listen.port(), interfaces)
+        .map_err(|e| bad_address(e.of(AddressError::Unspecified)))?
+        .into();
+    let data_path = match data_path {
+        "" => String::new(),
+        text => address::data_path(text, interfaces)
+            .map_err(bad_address)?
+            .to_string(),
+    };
+    Ok(Addresses {
+        listen: address::listen_for(listen, advertise.ip()),
+        advertise,
+        data_path,
+    })
+}
+
+/// A node that says nothing is reached by the address it uses towards the manager.
+async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError> {
+    let interfaces = interfaces()?;
+    let mut advertised = request.advertise_addr.clone();
+    if advertised.is_empty() {
+        let remote = request
+            .remote_addrs
+            .first()
+            .ok_or_else(|| error(400, "at least 1 RemoteAddr is required to join"))?;
+        let remote = resolve(remote).await?;
+        advertised = system::address_towards(remote)
+            .map_err(|e| error(503, chain(&e)))?
+            .to_string();
+    }
+    addresses(
+        &request.listen_addr,
+        &advertised,
+        &request.data_path_addr,
+        &interfaces,
+    )
+}
+
+/// What the Engine says; while it is down, only what the host says: the rest follows in the session.
+pub(super) async fn describe(common: &Common) -> NodeDescription {
+    // The first subnets are chosen before there is a session.
+    let local_networks = local_networks::read().await.unwrap_or_else(|failure| {
+        tracing::warn!(error = %chain(&failure), "read the networks of this node");
+        Vec::new()
+    });
+    let described = match common.engine.info().await {
+        Ok(info) => info.description,
+        Err(failure) => {
+            tracing::warn!(error = %chain(&failure), "describe this node without the Engine");
+            NodeDescription {
+                hostname: system::hostname().unwrap_or_default(),
+                ..NodeDescription::default()
+            }
+        }
+    };
+    NodeDescription {
+        local_networks,
+        ..described
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn system() -> Vec<Interface> {
+        vec![Interface {
+            name: "eth0".into(),
+            addresses: vec!["192.168.50.1".parse().unwrap()],
+        }]
+    }
+
+    fn chosen(listen: &str, advertised: &str, data_path: &str) -> (String, String, String) {
+        let found = addresses(listen, advertised, data_path, &system()).unwrap();
+        (
+            found.listen.to_string(),
+            found.advertise.to_string(),
+            found.data_path,
+        )
+    }
+
+    #[test]
+    fn nothing_said_means_everywhere_on_2377_and_the_only_address() {
+        let expected = ("0.0.0.0:2377".into(), "192.168.50.1:2377".into(), String::new());
+        assert_eq!(chosen("", "", ""), expected);
+    }
+
+    #[test]
+    fn the_advertised_port_follows_the_listening_one() {
+        assert_eq!(chosen("0.0.0.0:4000", "eth0", "").1, "192.168.50.1:4000");
+        assert_eq!(chosen("10.9.9.9:4000", "", "").1, "10.9.9.9:4000");
+        assert_eq!(chosen("0.0.0.0:4000", "10.9.9.9:5000", "eth0").1, "10.9.9.9:5000");
+        assert_eq!(chosen("", "10.9.9.9", "eth0").2, "192.168.50.1");
+    }
+
+    #[test]
+    fn remotes_get_the_default_port() {
+        assert_eq!(with_port("10.0.0.1"), "10.0.0.1:2377");
+        assert_eq!(with_port("10.0.0.1:4000"), "10.0.0.1:4000");
+        assert_eq!(with_port("2001:db8::1"), "[2001:db8::1]:2377");
+        assert_eq!(with_port("manager.example"), "manager.example:2377");
+    }
+}

@@ -1,0 +1,234 @@
+//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files.
+//! `farewell.rs` tells the managers. `network/remove.rs` removes firewall rules, interfaces and networks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_docker::engine::Engine;
+use skep_docker::engine::create::label;
+use skep_host::causes::chain;
+use skep_host::io::memory;
+use skep_manager::state_dir;
+use tokio::task::JoinSet;
+
+use super::broken::mark_leave;
+use super::errors::{error, not_in_a_swarm};
+use super::farewell::tell;
+use super::{Daemon, State};
+use crate::common::View;
+
+/// Other nodes take this node's ingress addresses in less.
+const HAND_OVER: Duration = Duration::from_secs(1);
+/// A container that the Engine is removing already refuses to be removed until it is gone: it is looked at again so often,
+const ROUNDS: usize = 10;
+/// with such a pause.
+const PAUSE: Duration = Duration::from_millis(300);
+/// The driver's own directory: it goes on serving.
+const KEPT: &str = "network";
+
+impl Daemon {
+    /// Tear-down collects errors and goes on: what is left over is named in the log.
+    pub(super) async fn leave_swarm(&self, force: bool) -> Result<(), ApiError> {
+        let mut slot = self.turn().await;
+        self.refuse_if_not_forced(force)?;
+        let Some(member) = slot.take() else {
+            let is_left_over = matches!(&*self.state.borrow(), State::Locked(_) | State::Broken(..));
+            return if is_left_over {
+                self.leave_alone().await
+            } else {
+                Err(not_in_a_swarm())
+            };
+        };
+        if !force && let Some(text) = objection(member.view()) {
+            *slot = Some(member);
+            return Err(error(503, text));
+        }
+        if let Err(failure) = mark_leave(&self.common.state_dir) {
+            *slot = Some(member);
+            return Err(failure);
+        }
+        let view = member.view().clone();
+        self.hand_over(HAND_OVER).await;
+        self.state.send_replace(State::Inactive);
+        let ending = async {
+            // The reconciler ends first, or it would bring the containers back.
+            let quiet = member.quiesce().await;
+            (
+                quiet,
+                remove_containers(&self.common.engine, label::TASK_ID).await,
+            )
+        };
+        let progress = |text| drop(self.state.send_replace(State::Leaving(text)));
+        let ((quiet, removed), told) = tokio::join!(ending, tell(&view, progress));
+        self.state.send_replace(State::Inactive);
+        drop(view);
+        let mut errors = self.clear_task_files();
+        errors.extend(quiet.stop(true).await);
+        let left = self.forget(errors, removed);
+        memory::trim();
+        let Err(advice) = told else { return left };
+        tracing::warn!("{advice}");
+        // The docker command prints nothing but errors.
+        Err(match left {
+            Ok(()) => error(500, advice),
+            Err(failure) => error(500, format!("{failure}. Also, {advice}")),
+        })
+    }
+
+    /// A manager that cannot be unlocked can tell nobody that it leaves, nor can one that is half gone.
+    async fn leave_alone(&self) -> Result<(), ApiError> {
+        mark_leave(&self.common.state_dir)?;
+        self.state.send_replace(State::Inactive);
+        let removed = remove_containers(&self.common.engine, label::TASK_ID).await;
+        let mut errors = self.clear_task_files();
+        errors.extend(self.common.leftover().remove().await.iter().map(|e| chain(e)));
+        self.forget(errors, removed)
+    }
+
+    /// Returns the errors as texts.
+    fn clear_task_files(&self) -> Vec<String> {
+        let errors = in_place(|| self.common.files.clear());
+        errors.iter().map(|e| chain(e)).collect()
+    }
+
+    /// What this node stored goes last. While containers of the swarm may still run here, the leave is not done: this node says so,
+    /// also after a restart, until somebody repeats it.
+    fn forget(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
+        errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
+        for failure in errors {
+            tracing::warn!(error = failure, "leave");
+        }
+        removed.map_err(|reason| {
+            let text = format!(
+                "this node has left its swarm, but containers of the swarm may still run here: {reason}. Run \
+                 `docker swarm leave --force` again"
+            );
+            self.state.send_replace(State::Broken(text.clone(), None));
+            error(500, text)
+        })
+    }
+}
+
+/// Why a manager should not just leave (moby daemon/cluster/swarm.go).
+fn objection(view: &View) -> Option<String> {
+    let manager = view.manager()?;
+    let mut text =
+        String::from("You are attempting to leave the swarm on a node that is participating as a manager. ");
+    if manager.leader().borrow().is_some() {
+        let state = manager.state().borrow().clone();
+        let members: Vec<_> = state
+            .nodes
+            .values()
+            .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty())
+            .collect();
+        let reachable = members.iter().filter(|n| manager.reachable(n.raft_id)).count();
+        if members.len() <= 1 {
+            text.push_str(
+                "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. ",
+            );
+            return Some(text);
+        }
+        let left = reachable.saturating_sub(1);
+        if left <= (members.len()) / 2 {
+            text.push_str(&format!(
+                "Removing this node leaves {left} managers out of {}. Without a Raft quorum your swarm will be inaccessible. ",
+                members.len()
+            ));
+        }
+    } else {
+        text.push_str("Doing so may lose the consensus of your cluster. ");
+    }
+    text.push_str(
+        "The only way to restore a swarm that has lost consensus is to reinitialize it with `--force-new-cluster`. \
+         Use `--force` to suppress this message.",
+    );
+    Some(text)
+}
+
+/// Kills and removes the containers of all tasks, as Swarm does when a node leaves (moby daemon/cluster/swarm.go, `Leave`): nobody
+/// waits for what ignores its stop signal. Drain the node first to let its tasks end by themselves. `ours`: the label that they have.
+///
+/// # Errors
+/// Why containers may be left.
+pub(super) async fn remove_containers(engine: &Engine, ours: &str) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for _ in 0..ROUNDS {
+        let ids = engine.container_ids(Some(ours)).await;
+        let ids = ids.map_err(|failure| chain(&failure))?;
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let mut removals = JoinSet::new();
+        for id in ids {
+            let engine = engine.clone();
+            removals.spawn(async move { engine.remove(&id).await });
+        }
+        let removed = removals.join_all().await;
+        failures = removed
+            .into_iter()
+            .filter_map(|removed| removed.err().map(|failure| chain(&failure)))
+            .collect();
+        if !failures.is_empty() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    let ids = engine.container_ids(Some(ours)).await;
+    match ids.map_err(|failure| chain(&failure))?.as_slice() {
+        [] => Ok(()),
+        left => Err(format!("{} ({})", left.join(", "), failures.join("; "))),
+    }
+}
+
+/// Everything in the state directory but the driver's; the mark that this node leaves goes last, and only when it `has_left`.
+pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
+    let entries = match std::fs::read_dir(state_dir) {
+        Ok(entries) => entries,
+        Err(failure) => return vec![format!("read {}: {failure}", state_dir.display())],
+    };
+    let mut errors = Vec::new();
+    for entry in entries
+        .flatten()
+        .filter(|e| e.file_name() != KEPT && e.file_name() != state_dir::MARK)
+    {
+        let path = entry.path();
+        let removed = if path.is_dir() {
+            std::fs::remove_dir_all(&path)
+        } else {
+            std::fs::remove_file(&path)
+        };
+        if let Err(failure) = removed {
+            errors.push(format!("remove {}: {failure}", path.display()));
+        }
+    }
+    if has_left && errors.is_empty() {
+        errors.extend(state_dir::finish(state_dir).err().map(|failure| chain(&failure)));
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wipe_leaves_only_the_driver_s_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("node.json"), "{}").unwrap();
+        mark_leave(dir.path()).unwrap();
+        std::fs::create_dir_all(dir.path().join("raft/deep")).unwrap();
+        std::fs::create_dir_all(dir.path().join(KEPT)).unwrap();
+        let left = || {
+            let entries = std::fs::read_dir(dir.path()).unwrap();
+            let mut names: Vec<_> = entries.map(|e| e.unwrap().file_name()).collect();
+            names.sort();
+            names
+        };
+        // Somebody has to look at what still runs.
+        assert_eq!(wipe(dir.path(), false), Vec::<String>::new());
+        assert_eq!(left(), [KEPT, state_dir::MARK]);
+        assert_eq!(wipe(dir.path(), true), Vec::<String>::new());
+        assert_eq!(left(), [KEPT]);
+    }
+}

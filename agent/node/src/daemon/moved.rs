@@ -1,0 +1,79 @@
+//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was off during the change.
+//! Sets how long the old address must be gone before the switch. `core/card.rs` chooses the new address. A manager also tells the
+//! other managers its new address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_host::causes::chain;
+use skep_network::io::links::Links;
+
+use super::cards::{addresses, remember};
+use super::{Daemon, State, restart};
+
+/// The kernel tells of changes, which come in bursts. An address that is gone has to stay away for so long.
+const PAUSE: Duration = Duration::from_secs(1);
+/// In case it did not tell.
+const LOOK: Duration = Duration::from_secs(30);
+
+/// Remembers which cards have this node's addresses, and takes the membership up anew when one has changed. Runs as long as the
+/// agent.
+pub async fn watch(daemon: Arc<Daemon>) {
+    let mut links = match Links::watch() {
+        Ok(links) => links,
+        Err(error) => return tracing::warn!(error = %chain(&error), "no change of address is followed"),
+    };
+    let mut state = daemon.state.subscribe();
+    let (mut seen, mut was_gone) = (BTreeSet::new(), false);
+    loop {
+        state.mark_unchanged();
+        links.mark_unchanged();
+        let is_gone = daemon.look_at_cards(&mut seen).await;
+        if is_gone && was_gone {
+            daemon.go_on_elsewhere().await;
+        }
+        was_gone = is_gone && !was_gone;
+        if !is_gone {
+            tokio::select! {
+                Ok(()) = links.changed() => {}
+                Ok(()) = state.changed() => {}
+                () = tokio::time::sleep(LOOK) => {}
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+impl Daemon {
+    /// `true`: an address is gone, and its card has another. `seen`: addresses whose cards were looked at in this run.
+    async fn look_at_cards(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
+        let view = match &*self.state.borrow() {
+            State::Member(view) => view.clone(),
+            _ => return false,
+        };
+        let Ok(snapshot) = self.common.driver.links().snapshot().await else {
+            return false;
+        };
+        let own = addresses(&view.address, &view.data_path_address, view.nat);
+        let has_moved = remember(&self.common, &own, seen, &snapshot);
+        seen.extend(own);
+        has_moved
+    }
+
+    /// Containers and forwarding go on meanwhile.
+    async fn go_on_elsewhere(&self) {
+        let mut slot = self.turn().await;
+        let Some(member) = slot.take() else { return };
+        let lock = match restart::lock_of(&member) {
+            Ok(lock) => lock,
+            Err(failure) => {
+                *slot = Some(member);
+                return tracing::warn!(error = %chain(&failure), "go on at another address");
+            }
+        };
+        self.suspend(member).await;
+        restart::take_up(self, lock, &mut slot).await;
+    }
+}

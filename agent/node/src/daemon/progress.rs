@@ -1,0 +1,31 @@
+//! Serves `GET /skep/progress`, which tells how far the nodes have applied the swarm's state. A change reaches the managers first, and
+//! each node's published ports, DNS and firewall a moment later. Tests ask for this page to wait for that moment.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use skep_host::causes::chain;
+use skep_model::NodeState;
+
+use crate::common::View;
+
+/// Every member answers with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request,
+/// and `applied`: by the id of each node that is ready, the index up to which that node's network follows the state.
+pub async fn page(view: &View) -> Value {
+    let leader = view.manager().filter(|manager| !manager.tables().is_empty());
+    let Some(leader) = leader else {
+        return json!({"node_id": view.node_id});
+    };
+    if let Err(error) = leader.barrier().await {
+        return json!({"node_id": view.node_id, "error": chain(&error)});
+    }
+    let (state, tables) = (leader.state().borrow().clone(), leader.tables());
+    let ready = state
+        .nodes
+        .values()
+        .filter(|node| node.state() == NodeState::Ready);
+    let applied: BTreeMap<&str, u64> = ready
+        .map(|node| (node.id.as_str(), tables.get(&node.id).copied().unwrap_or(0)))
+        .collect();
+    json!({"node_id": view.node_id, "index": state.index, "applied": applied})
+}

@@ -1,0 +1,148 @@
+//! `skep swarm reconnect`: tells this node a manager's current address. If this host no longer has the node's stored address,
+//! `core/own_addresses.rs` chooses a new one. `member/search.rs` looks for managers automatically.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::io::system;
+use skep_manager::{Facts, GreetError, UnlockKey, greet, state_dir};
+use skep_model::desired::Desired;
+use skep_model::restore::AddressOptions;
+use skep_model::restore::ReconnectRequest;
+use tokio::time::{Instant, sleep};
+
+use super::errors::{error, not_in_a_swarm};
+use super::join::{interfaces, resolve};
+use super::{Daemon, Slot, State, restart};
+use crate::common::View;
+use crate::io::cards::CardFile;
+use crate::io::ledger::Ledger;
+use crate::io::nat;
+
+/// How long the manager may take to answer: it may be this node's own manager, which is starting at its new address.
+const PATIENCE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(250);
+
+impl Daemon {
+    /// Answers the manager's `host:port`. Containers go on meanwhile.
+    pub(super) async fn reconnect_to(&self, request: ReconnectRequest) -> Result<String, ApiError> {
+        let manager = resolve(&request.manager).await?;
+        let mut slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if matches!(&*self.state.borrow(), State::Locked(_)) {
+            return Err(error(
+                503,
+                "this manager is locked: run `docker swarm unlock` first",
+            ));
+        }
+        let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
+        let lock = restart::lock_of(member)?;
+        let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
+        let (before, next) =
+            self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
+        // Behind NAT, the local address may have changed although the advertised addresses have not.
+        let nat_changed = self.common.has_data_plane
+            && nat::detect(&next).map_err(|failure| error(400, chain(&failure)))? != member.view().nat;
+        if next != before || nat_changed {
+            self.move_to(next, lock, &mut slot).await?;
+        }
+        drop(slot);
+        wait_for_answer(&self.member_view()?, manager.to_string()).await
+    }
+
+    /// The addresses that this node has stored, and the addresses that it should have.
+    pub(super) fn own_addresses(
+        &self,
+        view: &View,
+        lock: Option<&UnlockKey>,
+        options: &AddressOptions,
+        preferred: Option<IpAddr>,
+    ) -> Result<(OwnAddresses, OwnAddresses), ApiError> {
+        let facts = self.facts(lock)?;
+        let advertise = facts.advertise.parse();
+        let advertise: SocketAddr =
+            advertise.map_err(|e| error(500, format!("the stored address {}: {e}", facts.advertise)))?;
+        // Without a data path address of its own, the node uses the advertised address.
+        let before = OwnAddresses {
+            listen: facts.listen,
+            advertise,
+            data_path: view.data_path_address.parse().unwrap_or(advertise.ip()),
+        };
+        let cards = CardFile::new(&self.common.state_dir).load();
+        let had_card = cards.contains_key(&advertise.ip());
+        let next = before.next(options, had_card, view.nat, preferred, &interfaces()?);
+        Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
+    }
+
+    fn facts(&self, lock: Option<&UnlockKey>) -> Result<Facts, ApiError> {
+        let stored = in_place(|| state_dir::stored(&self.common.state_dir, lock));
+        let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
+        Ok(stored.ok_or_else(not_in_a_swarm)?.0)
+    }
+
+    /// The membership is taken up again even if the addresses cannot be stored.
+    async fn move_to(
+        &self,
+        next: OwnAddresses,
+        lock: Option<UnlockKey>,
+        slot: &mut Slot,
+    ) -> Result<(), ApiError> {
+        let member = slot.take().ok_or_else(not_in_a_swarm)?;
+        let node_id = member.view().node_id.clone();
+        self.suspend(member).await;
+        let stored = self.store_addresses(&node_id, next, lock.as_ref());
+        restart::take_up(self, lock, slot).await;
+        stored
+    }
+
+    fn store_addresses(
+        &self,
+        node_id: &str,
+        next: OwnAddresses,
+        lock: Option<&UnlockKey>,
+    ) -> Result<(), ApiError> {
+        let state_dir = &self.common.state_dir;
+        let facts = Facts {
+            listen: next.listen,
+            advertise: next.advertise.to_string(),
+            ..self.facts(lock)?
+        };
+        self.store_nat(&next)?;
+        move_in_ledger(state_dir, node_id, next.data_path)?;
+        in_place(|| state_dir::store_facts(state_dir, &facts)).map_err(|failure| error(500, chain(&failure)))
+    }
+}
+
+/// Writes this node's new data path address into the ledger, and returns the ledger's set.
+pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -> Result<Desired, ApiError> {
+    let ledger = Ledger::new(state_dir);
+    let mut desired = ledger.load(node_id);
+    desired.move_to(address.to_string());
+    ledger
+        .store(&desired)
+        .map_err(|failure| error(500, chain(&failure)))?;
+    Ok(desired)
+}
+
+/// The node keeps the address even if nobody answers there yet: the manager may be about to be restored.
+async fn wait_for_answer(view: &View, address: String) -> Result<String, ApiError> {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let greeted = greet(&view.credentials, &address).await;
+        view.add_manager(&address);
+        match greeted {
+            Ok(()) => return Ok(address),
+            Err(GreetError::Nobody { .. }) if Instant::now() < end => sleep(PAUSE).await,
+            Err(failure @ GreetError::Nobody { .. }) => {
+                let text = format!("{failure}. This node keeps trying that address until its agent restarts");
+                return Err(error(503, text));
+            }
+            Err(failure @ GreetError::Refused { .. }) => return Err(error(403, failure.to_string())),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the first managers to contact.
+//! Also handles `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `daemon/broken.rs` handles missing files.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_manager::{Facts, Identity, RunError, RunningManager, UnlockKey, state_dir};
+use skep_model::desired::Desired;
+
+use super::errors::error;
+use super::{Daemon, MANAGER_START, State, broken, cards};
+use crate::io::ledger::Ledger;
+use crate::member::{Member, Start};
+
+/// Reads what is stored and takes the membership up again. The node acts on its ledger at once; a manager starts beside it,
+/// and is tried for ever. One that is locked waits for its key. Whatever else is wrong with what is stored, the agent runs: it says
+/// so, and the node's tasks need it.
+pub async fn resume(daemon: &Arc<Daemon>) {
+    let mut slot = daemon.turn().await;
+    take_up(daemon, None, &mut slot).await;
+}
+
+/// See [`resume`]. `unlock` opens what is locked.
+pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &mut Option<Member>) {
+    let Err(error) = take_up_stored(daemon, unlock, slot).await else {
+        return;
+    };
+    match (error, Identity::stored_node_id(&daemon.common.state_dir)) {
+        (RunError::Locked, Ok(Some(node_id))) => {
+            tracing::info!(node = %node_id, "this manager is locked");
+            let why = "this manager is locked; run `docker swarm unlock`";
+            daemon.common.driver.set_obstacle(Some(why.to_string()));
+            daemon.state.send_replace(State::Locked(node_id));
+        }
+        (error, _) => broken::take_up(daemon, &error, slot),
+    }
+}
+
+/// Opens what this manager stored, and takes its membership up.
+pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
+    let mut slot = daemon.turn().await;
+    if slot.is_some() {
+        return Err(error(409, "swarm is not locked"));
+    }
+    let failed = |text: String| error(500, format!("swarm component could not be started: {text}"));
+    match take_up_stored(daemon, Some(key), &mut slot).await {
+        Ok(()) => {}
+        Err(RunError::Locked) => {
+            return Err(error(401, "swarm could not be unlocked: invalid key provided"));
+        }
+        Err(failure) => return Err(failed(chain(&failure))),
+    }
+    drop(slot);
+    let Some(view) = daemon.view() else {
+        return Ok(());
+    };
+    let tried = view.until(&view.duty, |duty| !duty.is_starting || !duty.error.is_empty());
+    match tokio::time::timeout(MANAGER_START, tried).await {
+        Ok(Some(duty)) if duty.is_starting => Err(failed(duty.error)),
+        // It goes on in the background.
+        _ => Ok(()),
+    }
+}
+
+async fn take_up_stored(
+    daemon: &Daemon,
+    unlock: Option<UnlockKey>,
+    slot: &mut Option<Member>,
+) -> Result<(), RunError> {
+    let state_dir = &daemon.common.state_dir;
+    let Some((mut facts, identity)) = in_place(|| state_dir::stored(state_dir, unlock.as_ref()))? else {
+        daemon.state.send_replace(State::Inactive);
+        return Ok(());
+    };
+    let mut desired = Ledger::new(state_dir).load(&identity.node_id);
+    cards::follow(&daemon.common, &mut facts, &mut desired).await;
+    tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
+    let start = start(facts, identity, None, unlock, desired);
+    daemon.take_up(start, slot);
+    Ok(())
+}
+
+pub(super) fn start(
+    facts: Facts,
+    identity: Identity,
+    running: Option<RunningManager>,
+    lock: Option<UnlockKey>,
+    desired: Desired,
+) -> Start {
+    let address: Result<SocketAddr, _> = facts.advertise.parse();
+    let address = address.map_or(facts.advertise.clone(), |a| a.ip().to_string());
+    let underlay = desired
+        .underlay_of(&identity.node_id)
+        .unwrap_or_default()
+        .to_string();
+    let mut managers = desired.managers().unwrap_or_default();
+    let addresses = &mut managers.addresses;
+    // All of today's may be new: any of old that still is one leads on to them.
+    let old: Vec<String> = facts
+        .managers
+        .iter()
+        .filter(|m| !addresses.contains(m))
+        .cloned()
+        .collect();
+    addresses.extend(old);
+    if facts.raft_id != 0 && !addresses.contains(&facts.advertise) {
+        addresses.insert(0, facts.advertise.clone());
+    }
+    Start {
+        identity,
+        managers,
+        stored: (running.is_none() && facts.raft_id != 0).then_some(facts.raft_id),
+        running,
+        lock,
+        address,
+        advertise: facts.advertise,
+        data_path_address: underlay,
+        // The session's first greeting says nothing of the Engine; it follows when the Engine answers.
+        description: None,
+        desired,
+    }
+}
+
+/// Returns the unlock key that protects a manager's stored keys.
+pub(super) fn lock_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
+    let Some(manager) = member.view().manager() else {
+        let is_starting = member.view().duty.borrow().is_starting;
+        return Ok(member.first_lock().filter(|_| is_starting));
+    };
+    let state = manager.state().borrow().clone();
+    let key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
+    UnlockKey::stored(key).map_err(|failure| error(500, format!("the swarm's unlock key: {failure}")))
+}

@@ -1,0 +1,96 @@
+//! The agent's side of `skep restore`: decides whether to refuse the restore, and chooses the node's addresses.
+//! `control/src/run/restore.rs` writes the files, and `cli/restore.rs` defines the command.
+
+use bytes::Bytes;
+use skep_api::ApiError;
+use skep_common::blocking::blocking;
+use skep_host::causes::chain;
+use skep_manager::RunError;
+use skep_model::desired::Desired;
+use skep_model::restore::{AddressOptions, RestoreRequest};
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::restore::Host;
+
+use super::errors::error;
+use super::join::{addresses, describe, interfaces};
+use super::{Daemon, State};
+use crate::member::Start;
+
+fn in_a_swarm() -> ApiError {
+    let text = "this host is in a swarm already. To give that swarm up on this host, with its containers, run \
+                `docker swarm leave --force` first";
+    error(409, text)
+}
+
+impl Daemon {
+    /// Answers the manager's `host:port`. On an error, this node is in no swarm, or in the swarm that it was in before.
+    pub(super) async fn restore_swarm(
+        &self,
+        request: RestoreRequest,
+        file: Bytes,
+    ) -> Result<String, ApiError> {
+        let slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if slot.is_some() || matches!(&*self.state.borrow(), State::Locked(_)) {
+            return Err(in_a_swarm());
+        }
+        let backup = open(file, &request.key, self.common.newest_level).await?;
+        let (listen, host) = self.host(&request.addresses).await?;
+        let slot = self.free(slot).await?;
+        let (state_dir, clock) = (&self.common.state_dir, self.common.clock.clone());
+        let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
+        let (running, lock) = restored.map_err(|failure| match failure {
+            RunError::AlreadyMember => in_a_swarm(),
+            RunError::StillRuns { .. } => error(409, chain(&failure)),
+            _ => error(500, chain(&failure)),
+        })?;
+        let start = Start {
+            identity: running.identity.clone(),
+            managers: vec![host.manager_address.clone()].into(),
+            advertise: host.manager_address.clone(),
+            running: Some(running),
+            stored: None,
+            lock,
+            address: host.address,
+            data_path_address: host.data_path_address,
+            description: Some(host.description),
+            desired: Desired::default(),
+        };
+        self.begin(start, slot).await;
+        Ok(host.manager_address)
+    }
+
+    /// Chooses addresses as `docker swarm init` does. Also returns where the manager listens.
+    async fn host(&self, options: &AddressOptions) -> Result<(std::net::SocketAddr, Host), ApiError> {
+        let interfaces = interfaces()?;
+        let found = addresses(
+            &options.listen,
+            &options.advertise,
+            &options.data_path,
+            &interfaces,
+        );
+        let found = found.map_err(|failure| match options.advertise.as_str() {
+            "" => error(
+                400,
+                format!("{failure}. The option --advertise-addr names the address"),
+            ),
+            _ => failure,
+        })?;
+        let own = found.own();
+        self.store_nat(&own)?;
+        let host = Host {
+            address: found.advertise.ip().to_string(),
+            data_path_address: own.data_path.to_string(),
+            manager_address: found.advertise.to_string(),
+            description: describe(&self.common).await,
+            newest_level: self.common.newest_level,
+        };
+        Ok((found.listen, host))
+    }
+}
+
+async fn open(file: Bytes, key: &str, newest_level: u32) -> Result<Backup, ApiError> {
+    let key = BackupKey::parse(key).map_err(|failure| error(400, chain(&failure)))?;
+    let opened = blocking(move || Backup::open(&file, &key, newest_level)).await;
+    opened.map_err(|failure| error(400, chain(&failure)))
+}

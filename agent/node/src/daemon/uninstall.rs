@@ -1,0 +1,152 @@
+//! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and saves the program for a
+//! later `apt purge`. A purge takes the node out of its swarm, and removes what Skep created on this host. Only volumes and images
+//! stay.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use skep_docker::engine::Engine;
+use skep_docker::engine::create::label;
+use skep_docker::task_files::TaskFiles;
+use skep_host::causes::chain;
+use skep_host::io::system;
+use skep_host::options::Options;
+use skep_host::{config, docker_socket};
+use skep_host::{say, say_error};
+use skep_manager::{Clock, Facts, Identity, state_dir};
+use skep_migrate::forwarding;
+use skep_network::io::forwarding_file::PassingFile;
+use skep_network::{Leftover, serve_driver, withdraw_driver};
+
+use super::leave::{remove_containers, wipe};
+use super::restart::start;
+use crate::common::View;
+use crate::io::ledger::Ledger;
+
+/// What `packaging/scripts/postrm` runs. systemd makes `/var/lib/skep` on each host.
+const KEPT: &str = "/var/lib/skep/uninstall";
+/// The managers are told, but a purge does not hang on them.
+const TELL: Duration = Duration::from_secs(5);
+
+/// Before the program is removed: keeps it, with its settings, if this node is in a swarm or passes ports on.
+///
+/// # Errors
+/// When it cannot be stored.
+pub fn keep(options: &Options) -> anyhow::Result<()> {
+    // What cannot be read was a swarm's, too.
+    let is_in_swarm = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
+    if !is_in_swarm && !PassingFile::new(&options.state_dir).exists() {
+        return Ok(());
+    }
+    let kept = Path::new(KEPT);
+    fs::create_dir_all(kept).with_context(|| format!("make {KEPT}"))?;
+    copy(&config::path(), &kept.join("skep.toml"))?;
+    copy(&std::env::current_exe()?, &kept.join("skep"))?;
+    if !is_in_swarm {
+        say!(
+            "This host still passes published ports on for `skep migrate`. A reboot or `apt purge skep` ends that."
+        );
+        return Ok(());
+    }
+    say!(
+        "This node is still in a swarm. Its containers and their network stay as they are, but nothing looks after them any more.\n\
+         apt install skep  takes them up again.\n\
+         apt purge skep    takes this node out of the swarm, and removes the swarm's containers and networks here. Volumes and images stay."
+    );
+    Ok(())
+}
+
+/// A link where that is possible: it needs no room. A file that is not there becomes an empty one.
+fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let copied = match fs::remove_file(to) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => fs::hard_link(from, to).or_else(|_| match fs::copy(from, to) {
+            Err(error) if error.kind() == ErrorKind::NotFound => fs::write(to, ""),
+            copied => copied.map(drop),
+        }),
+    };
+    copied.with_context(|| format!("copy {} to {}", from.display(), to.display()))
+}
+
+/// Takes this node out of its swarm, and removes what Skep made here. The agent does not run any more. What cannot be removed is
+/// printed, and the rest goes on.
+///
+/// # Errors
+/// When containers of the swarm would be left. Then everything that a second try needs is still there.
+pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
+    let socket = docker_socket::of_engine(options.docker_socket.as_deref());
+    let engine = Engine::new(socket.clone());
+    let has_docker = system::docker_installed(&socket);
+    if has_docker && let Err(failure) = engine.info().await {
+        bail!(
+            "Docker does not answer, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
+             apt purge skep again",
+            chain(&failure)
+        );
+    }
+    // Docker asks it when a network is removed.
+    let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
+    tell(&options.state_dir).await;
+    if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
+        // Docker's own Swarm may have tasks here by now.
+        let ours = format!("{}={node_id}", label::NODE_ID);
+        if let Err(left) = remove_containers(&engine, &ours).await {
+            bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");
+        }
+    }
+    let files = TaskFiles::new(&options.state_dir, &options.run_dir).clear();
+    let mut errors: Vec<String> = files.iter().map(|failure| chain(failure)).collect();
+    let leftover = Leftover {
+        driver,
+        engine,
+        state_dir: options.state_dir.clone(),
+        run_dir: options.socket.parent().unwrap_or(&options.run_dir).to_path_buf(),
+        pin_dir: options.pin_dir.clone(),
+    };
+    errors.extend(leftover.remove().await.iter().map(|failure| chain(failure)));
+    errors.extend(
+        withdraw_driver(&options.plugin_dir)
+            .err()
+            .map(|failure| chain(&failure)),
+    );
+    let passed = forwarding::kernel::remove(&options.state_dir).await;
+    errors.extend(passed.err().map(|failure| format!("{failure:#}")));
+    errors.extend(wipe(&options.state_dir, true));
+    for error in errors {
+        say_error!("not removed: {error}");
+    }
+    Ok(())
+}
+
+/// The managers forget a node that leaves at once, if one of them answers.
+async fn tell(state_dir: &Path) {
+    let reason = match state_dir::stored(state_dir, None) {
+        Ok(None) => return,
+        Ok(Some((facts, identity))) => told(state_dir, facts, identity).await,
+        Err(failure) => Err(chain(&failure)),
+    };
+    if let Err(reason) = reason {
+        say_error!(
+            "the managers do not know that this node has left ({reason}): run docker node rm --force there. If they have no leader now, see \
+             docs/recovery.md"
+        );
+    }
+}
+
+async fn told(state_dir: &Path, facts: Facts, identity: Identity) -> Result<(), String> {
+    let own = facts.advertise.clone();
+    let desired = Ledger::new(state_dir).load(&identity.node_id);
+    let stored = start(facts, identity, None, None, desired);
+    let (mut managers, identity) = (stored.managers, stored.identity);
+    managers.addresses.retain(|address| *address != own);
+    if managers.addresses.is_empty() {
+        return Ok(());
+    }
+    let view = View::new(identity, managers, Clock::default());
+    let answer = tokio::time::timeout(TELL, view.client.leave()).await;
+    let answer = answer.map_err(|_| "they do not answer".to_string())?;
+    answer.map_err(|failure| chain(&failure))
+}

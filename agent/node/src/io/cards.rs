@@ -1,0 +1,54 @@
+//! The file `cards.json`, which records the network cards that had this node's addresses. An address may change while the node is off,
+//! and `core/card.rs` then needs this record to choose a replacement.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use skep_common::checked_file::{self, Content};
+
+use crate::core::card::Cards;
+
+pub struct CardFile(PathBuf);
+
+impl CardFile {
+    pub fn new(state_dir: &Path) -> CardFile {
+        CardFile(state_dir.join("cards.json"))
+    }
+
+    /// None where there is no file that can be read: then no address is followed before it was seen again.
+    pub fn load(&self) -> Cards {
+        match checked_file::read(&self.0) {
+            Content::Whole(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            Content::Missing | Content::Damaged(_) => Cards::new(),
+        }
+    }
+
+    /// # Errors
+    /// The old file stays.
+    pub fn store(&self, cards: &Cards) -> io::Result<()> {
+        checked_file::write(&self.0, &serde_json::to_vec(cards)?, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::card::Card;
+
+    #[test]
+    fn it_comes_back_or_is_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = CardFile::new(dir.path());
+        assert_eq!(file.load(), Cards::new());
+        let card = Card {
+            name: "eth0".to_string(),
+            mac: vec![2, 0, 0, 0, 0, 1],
+            beside: vec!["2001:db8::1".parse().unwrap()],
+        };
+        let cards = Cards::from([("192.0.2.1".parse().unwrap(), card)]);
+        file.store(&cards).unwrap();
+        assert_eq!(file.load(), cards);
+        std::fs::write(dir.path().join("cards.json"), "{}").unwrap();
+        assert_eq!(file.load(), Cards::new());
+    }
+}

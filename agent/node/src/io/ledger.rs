@@ -1,0 +1,250 @@
+//! The ledger (`ledger.pb`) stores this node's assignments. The node follows them until it hears from a manager. This module detects a
+//! file that is damaged or from another version. `storage.rs` decides when to write, and handles a full disk.
+//!
+//! The ledger has no secrets, configs, certificates or keys for backups: nodes keep these in memory only. Running containers keep their
+//! files while the agent is down. New containers wait for the managers.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use prost::Message;
+use skep_common::checked_file::{self, Content};
+use skep_common::{FileContext, FileError};
+use skep_host::causes::chain;
+use skep_model::Items;
+use skep_model::desired::Desired;
+
+const FORMAT: u32 = 1;
+
+/// The file's content.
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(string, tag = "2")]
+    node_id: String,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+    #[prost(message, required, tag = "4")]
+    items: Items,
+}
+
+#[derive(Clone, Debug)]
+pub struct Ledger {
+    path: PathBuf,
+}
+
+impl Ledger {
+    pub fn new(state_dir: &Path) -> Ledger {
+        Ledger {
+            path: state_dir.join("ledger.pb"),
+        }
+    }
+
+    /// The stored set of this node, not yet confirmed by a manager; an empty one when there is none.
+    pub fn load(&self, node_id: &str) -> Desired {
+        match self.found() {
+            Some(desired) if desired.node_id == node_id => return desired,
+            Some(desired) => tracing::info!(node = desired.node_id, "the ledger is not this node's"),
+            None => {}
+        }
+        Desired {
+            node_id: node_id.to_string(),
+            ..Desired::default()
+        }
+    }
+
+    /// The stored set, whichever node's it is. A ledger that is damaged is none, and is kept aside: the managers send a
+    /// complete set, and nothing is removed before.
+    pub fn found(&self) -> Option<Desired> {
+        let record = match checked_file::read(&self.path) {
+            Content::Missing => return None,
+            Content::Whole(bytes) => Record::decode(bytes.as_slice()).map_err(|error| error.to_string()),
+            Content::Damaged(reason) => Err(reason),
+        };
+        match record {
+            Ok(record) if record.format == FORMAT => Some(Desired {
+                node_id: record.node_id,
+                items: Arc::new(record.items),
+                index: record.index,
+                ..Desired::default()
+            }),
+            Ok(record) => {
+                tracing::info!(format = record.format, "the ledger is of another version");
+                None
+            }
+            Err(reason) => {
+                self.give_up(&reason);
+                None
+            }
+        }
+    }
+
+    fn give_up(&self, reason: &str) {
+        let path = self.path.display();
+        match checked_file::put_aside(&self.path) {
+            Ok(aside) => {
+                let aside = aside.display();
+                tracing::error!(%path, reason, kept_as = %aside, "the ledger is damaged: this node waits for its managers");
+            }
+            Err(error) => {
+                tracing::error!(%path, reason, error = %chain(&error), "the ledger is damaged, and stays where it is");
+            }
+        }
+    }
+
+    /// A crash leaves the old or the new set.
+    ///
+    /// # Errors
+    /// [`FileError`]; the old set stays.
+    pub fn store(&self, desired: &Desired) -> Result<(), FileError> {
+        let record = Record {
+            format: FORMAT,
+            node_id: desired.node_id.clone(),
+            index: desired.index,
+            items: Items {
+                payloads: BTreeMap::new(),
+                certificates: BTreeMap::new(),
+                repositories: BTreeMap::new(),
+                ..(*desired.items).clone()
+            },
+        };
+        checked_file::write(&self.path, &record.encode_to_vec(), true).on_file("write the ledger", &self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use skep_model::{CertificateItem, PayloadItem, PeerItem, RepositoryItem};
+    use skep_sim::{Bug, Chance, Crash, Failure, Fault, Image, SimDisk};
+
+    use super::*;
+
+    fn desired() -> Desired {
+        let peer = PeerItem {
+            node_id: "n2".into(),
+            index: 2,
+            ..PeerItem::default()
+        };
+        Desired {
+            node_id: "n1".into(),
+            items: Arc::new(Items::of(peer)),
+            index: 7,
+            complete: true,
+        }
+    }
+
+    #[test]
+    fn what_is_stored_comes_back_unconfirmed() {
+        let dir = tempfile::tempdir().unwrap();
+        let ledger = Ledger::new(dir.path());
+        assert!(ledger.load("n1").items.is_empty());
+        ledger.store(&desired()).unwrap();
+        let expected = Desired {
+            complete: false,
+            ..desired()
+        };
+        assert_eq!(ledger.load("n1"), expected);
+        // Left behind by an earlier membership.
+        assert!(ledger.load("n3").items.is_empty());
+    }
+
+    /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
+    fn crashes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+        let (sim, mut chance) = (SimDisk::new(Image::with_bug(bug)), Chance::new(seed));
+        let (mut acknowledged, mut points) = (0, 0);
+        for index in 1..=8 {
+            if chance.one_in(3) {
+                let failure = *chance.pick(&[Failure::Full, Failure::Broken]);
+                sim.fail(Fault {
+                    failure,
+                    after: chance.below(5),
+                    path: "",
+                });
+            }
+            let begin = sim.steps();
+            let is_stored = Ledger::new(sim.root())
+                .store(&Desired { index, ..desired() })
+                .is_ok();
+            sim.heal();
+            for steps in begin..=sim.steps() {
+                if is_stored && steps == sim.steps() {
+                    acknowledged = index;
+                }
+                let crash = Crash::random(&mut chance);
+                let left = SimDisk::new(sim.image_after(steps).after(crash, &mut chance));
+                let found = Ledger::new(left.root()).load("n1").index;
+                if !checked_file::kept_aside(left.root()).is_empty() {
+                    return Err(format!("{crash:?} after step {steps}: the ledger is damaged"));
+                }
+                if !(acknowledged..=index).contains(&found) {
+                    return Err(format!(
+                        "{crash:?} after step {steps}: set {acknowledged} was stored, set {found} is there"
+                    ));
+                }
+                points += 1;
+            }
+        }
+        Ok(points)
+    }
+
+    #[test]
+    fn search_disks_ledger() {
+        skep_sim::search("disks", "ledger", 0..50, |seed| crashes(seed, None).unwrap());
+    }
+
+    #[test]
+    fn the_search_finds_a_skipped_fsync() {
+        for bug in [Bug::FileNotSynced, Bug::FolderNotSynced] {
+            let seed = (0..10).find(|seed| crashes(*seed, Some(bug)).is_err());
+            println!("{bug:?}: found by seed {}", seed.unwrap());
+        }
+    }
+
+    #[test]
+    fn secrets_never_touch_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let secret = PayloadItem {
+            id: "s1".into(),
+            data: "hunter2".into(),
+            ..PayloadItem::default()
+        };
+        let certificate = CertificateItem {
+            id: "c1".into(),
+            pem: "hunter2".into(),
+            ..CertificateItem::default()
+        };
+        let mut desired = desired();
+        let items = Arc::make_mut(&mut desired.items);
+        items.put(secret);
+        items.put(certificate);
+        items.put(RepositoryItem {
+            master_key: "hunter2".into(),
+            ..RepositoryItem::default()
+        });
+        let ledger = Ledger::new(dir.path());
+        ledger.store(&desired).unwrap();
+        let bytes = fs::read(dir.path().join("ledger.pb")).unwrap();
+        assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
+        assert_eq!(ledger.load("n1").items.len(), 1);
+    }
+
+    #[test]
+    fn a_torn_write_beside_the_ledger_does_no_harm_and_a_damaged_one_is_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let ledger = Ledger::new(dir.path());
+        ledger.store(&desired()).unwrap();
+        fs::write(dir.path().join("ledger.pb.new"), b"torn").unwrap();
+        assert_eq!(ledger.load("n1").index, 7);
+        fs::write(dir.path().join("ledger.pb"), b"\xff\xff").unwrap();
+        let nothing = ledger.load("n1");
+        assert!(nothing.index == 0 && !nothing.complete);
+        assert_eq!(
+            fs::read(dir.path().join("ledger.pb.damaged")).unwrap(),
+            b"\xff\xff"
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads this node's non-swarm networks from the kernel's routes, and watches for changes. `core/local_networks.rs` selects the
+//! networks to report to the managers, so that overlay networks avoid those subnets.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use ipnet::Ipv4Net;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use rtnetlink::{RouteMessageBuilder, new_connection};
+use skep_host::causes::chain;
+use skep_network::core::fixed::PROTOCOL;
+use skep_network::io::links::{LinkError, Links, change};
+use tokio::time::sleep;
+
+use crate::common::View;
+use crate::core::local_networks::local_networks;
+
+/// Changes come in bursts, most of them for containers.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// As CIDR texts. The default route and Skep's own are not among them.
+///
+/// # Errors
+/// When the kernel does not tell its routes.
+pub async fn read() -> Result<Vec<String>, LinkError> {
+    let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
+    tokio::spawn(connection);
+    let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let routes = handle.route().get(all).execute().try_collect::<Vec<_>>();
+    let routes = routes.await.map_err(change("list", "routes"))?;
+    let networks: Vec<Ipv4Net> = routes.iter().filter_map(destination).collect();
+    Ok(local_networks(&networks))
+}
+
+fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
+    let is_other =
+        route.header.kind == RouteType::Unicast && route.header.protocol != RouteProtocol::Other(PROTOCOL);
+    let address = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
+        _ => None,
+    });
+    Ipv4Net::new(
+        address.filter(|_| is_other)?,
+        route.header.destination_prefix_length,
+    )
+    .ok()
+}
+
+/// Keeps the networks in the node's condition up to date. Runs until it is dropped.
+pub async fn run(view: View) {
+    let mut changes = match Links::watch() {
+        Ok(changes) => changes,
+        Err(error) => {
+            tracing::warn!(error = %chain(&error), "changes of this node's networks go unseen");
+            return;
+        }
+    };
+    loop {
+        match read().await {
+            Ok(now) => {
+                view.note(|condition| condition.local_networks = now);
+            }
+            Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
+        }
+        sleep(PAUSE).await;
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Detects one-to-one NAT when the user chooses a node's addresses, and stores the result in `nat.json`. Detection at each start would
+//! mistake a lost address, such as that of a stopped VPN, for NAT, and send private traffic through a public interface.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use skep_common::checked_file::{self, Content};
+use skep_common::disk;
+use skep_host::causes::chain;
+use skep_host::core::address::DEFAULT_PORT;
+use skep_host::core::nat::Nat;
+use skep_host::core::own_addresses::{OwnAddresses, is_here};
+use skep_host::io::system::{self, SystemError};
+
+const FILE: &str = "nat.json";
+
+/// Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local address.
+///
+/// # Errors
+/// When the host has no route to the data path address.
+pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
+    let public = own.data_path;
+    if is_here(public, &system::interfaces()?) {
+        return Ok(None);
+    }
+    let listen = own.listen.ip();
+    let local = if own.advertise.ip() == public && listen.is_ipv4() && !listen.is_unspecified() {
+        listen
+    } else {
+        system::address_towards(SocketAddr::new(public, DEFAULT_PORT))?
+    };
+    // Both are equal for an address on the loopback interface, which `system::interfaces` omits.
+    Ok((local != public).then_some(Nat {
+        public,
+        local,
+        listen_port: own.listen.port(),
+    }))
+}
+
+/// Like [`load`], but removes the record if an interface now has the public address. The address of a VPN that was down during the
+/// join is such a case.
+pub fn load_current(state_dir: &Path) -> Option<Nat> {
+    let nat = load(state_dir)?;
+    if !is_obsolete(nat) {
+        return Some(nat);
+    }
+    tracing::info!(address = %nat.public, "an interface has the advertised address: no longer assuming NAT");
+    if let Err(error) = store(state_dir, None) {
+        tracing::warn!(error = %chain(&error), "cannot remove {FILE}");
+    }
+    None
+}
+
+/// Whether an interface has the address that was taken for a translated one.
+pub fn is_obsolete(nat: Nat) -> bool {
+    system::interfaces().is_ok_and(|interfaces| is_here(nat.public, &interfaces))
+}
+
+/// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
+pub fn load(state_dir: &Path) -> Option<Nat> {
+    let path = state_dir.join(FILE);
+    let nat = match checked_file::read(&path) {
+        Content::Missing => return None,
+        Content::Whole(bytes) => serde_json::from_slice(&bytes).ok(),
+        Content::Damaged(_) => None,
+    };
+    if nat.is_none() {
+        tracing::error!(path = %path.display(), "the file is damaged: run skep swarm reconnect with --advertise-addr");
+    }
+    nat
+}
+
+/// # Errors
+/// When the file cannot be written or removed. The old file then stays.
+pub fn store(state_dir: &Path, nat: Option<Nat>) -> io::Result<()> {
+    let path = state_dir.join(FILE);
+    match nat {
+        Some(nat) => checked_file::write(&path, &serde_json::to_vec(&nat)?, true),
+        None if disk::exists(&path) => disk::remove(&path),
+        None => Ok(()),
+    }
+}

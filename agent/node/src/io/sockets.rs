@@ -1,0 +1,18 @@
+//! Reads a container's TCP sockets from procfs, through one of its processes. `core/sockets.rs` decides which sockets count as
+//! listening ports or open connections.
+
+use std::io;
+
+use skep_common::or_empty;
+use skep_network::core::proc_net_tcp::{Sockets, read};
+
+/// The sockets in the network namespace of the process.
+///
+/// # Errors
+/// When the tables cannot be read: the process is gone.
+pub async fn of_process(pid: i64) -> io::Result<Sockets> {
+    let tcp = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await?;
+    // A kernel without IPv6 has no such table.
+    let tcp6 = or_empty(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
+    Ok(read(&tcp, &tcp6))
+}

@@ -1,0 +1,28 @@
+//! The node agent. It joins a swarm, receives its assignments from the leader, runs them as containers, and starts the other crates.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`agent`] | the main function of `skep agent` |
+//! | [`daemon`] | init, join and leave, and the node's side of the API |
+//! | [`member`] | starts and stops the async tasks that run while the node is in a swarm |
+//! | [`session`] | receives assignments from the leader, and reports the status of the node and its tasks |
+//! | [`reconciler`] | creates, starts, stops and removes containers until they match the assignments |
+//! | [`common`] | the channels between those tasks |
+//! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
+//! | [`core`], [`io`] | pure decisions; the node's own files |
+//!
+//! A task that finds a problem calls [`common::View::set_problem`], and the session reports the problem to the leader.
+
+pub mod agent;
+pub mod common;
+pub mod core;
+pub mod daemon;
+pub mod io;
+pub mod logs;
+pub mod member;
+pub mod reconciler;
+pub mod session;
+pub mod shutdown;
+pub mod socket_relay;
+pub mod storage;
+pub mod visits;

@@ -1,0 +1,245 @@
+//! Starts and stops everything that runs while this node is in a swarm. Each part is an async task. The tasks communicate through the
+//! channels of [`View`], which documents who writes to each channel.
+
+use std::sync::Arc;
+
+use skep_dashboard::controller;
+use skep_host::causes::chain;
+use skep_manager::{Identity, RunningManager, UnlockKey};
+use skep_model::desired::Desired;
+use skep_model::{Managers, NodeDescription};
+use skep_monitoring::{alerts, metrics};
+use skep_network::Leftover;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use crate::common::{Common, View};
+use crate::core::condition::Part;
+use crate::io::{local_networks, nat};
+use crate::logs::Logs;
+use crate::{reconciler, session};
+
+mod anycast;
+mod attachments;
+mod autostart;
+mod condition;
+mod description;
+mod network;
+mod role;
+mod search;
+mod stopped;
+#[cfg(test)]
+mod tests;
+
+/// What a membership begins with.
+pub struct Start {
+    pub identity: Identity,
+    /// As last known.
+    pub managers: Managers,
+    /// Of a manager that runs already.
+    pub running: Option<RunningManager>,
+    /// Raft id of the manager that has yet to be started again.
+    pub stored: Option<u64>,
+    /// What the stored keys are locked with.
+    pub lock: Option<UnlockKey>,
+    /// Routable address of this node, without port.
+    pub address: String,
+    /// `host:port` of its manager, if it is or becomes one.
+    pub advertise: String,
+    pub data_path_address: String,
+    pub description: Option<NodeDescription>,
+    /// From the ledger, or empty.
+    pub desired: Desired,
+}
+
+/// A running membership.
+pub struct Member {
+    view: View,
+    running: role::Running,
+    tasks: JoinSet<()>,
+    leftover: Leftover,
+    first_lock: Option<UnlockKey>,
+}
+
+impl Member {
+    pub fn start(common: &Common, start: Start) -> Member {
+        let mut view = View {
+            address: start.address,
+            data_path_address: start.data_path_address,
+            advertise: start.advertise,
+            has_data_plane: common.has_data_plane,
+            ..View::new(start.identity, start.managers, common.clock.clone())
+        };
+        if let Some(nat) = nat::load_current(&common.state_dir) {
+            view.set_nat(nat);
+        }
+        view.desired.send_replace(Desired {
+            node_id: view.node_id.clone(),
+            ..start.desired
+        });
+        if let Some(description) = &start.description {
+            view.note(|condition| condition.local_networks.clone_from(&description.local_networks));
+        }
+        view.description.send_replace(start.description);
+        view.duty
+            .send_modify(|duty| duty.is_starting = start.stored.is_some());
+        let manager = start
+            .running
+            .as_ref()
+            .map(|running| Arc::new(running.manager.clone()));
+        view.manager.send_replace(manager);
+        let mut member = Member {
+            view,
+            running: Arc::new(Mutex::new(start.running)),
+            tasks: JoinSet::new(),
+            leftover: common.leftover(),
+            first_lock: start.lock,
+        };
+        member.spawn_all(common, start.stored);
+        member
+    }
+
+    fn spawn_all(&mut self, common: &Common, stored: Option<u64>) {
+        let (view, engine) = (self.view.clone(), &common.engine);
+        let is_new = view.desired.borrow().items.is_empty();
+        // These two tasks end by themselves, because some of their steps must not be cut short.
+        self.tasks.spawn(reconciler::run(reconciler::Setup {
+            view: view.clone(),
+            engine: engine.clone(),
+            files: common.files.clone(),
+            sockets: common.sockets(),
+            gateway: common.gateway.clone(),
+        }));
+        self.tasks.spawn(role::run(role::Setup {
+            view: view.clone(),
+            state_dir: common.state_dir.clone(),
+            running: self.running.clone(),
+            stored,
+            lock: self.first_lock.clone(),
+            is_unsaved: false,
+            newest_level: common.newest_level,
+        }));
+        let setup = session::Setup {
+            view: view.clone(),
+            state_dir: common.state_dir.clone(),
+            newest_level: common.newest_level,
+            logs: Logs::new(engine.socket().to_path_buf(), view.clone()),
+            visits: common.visits.clone(),
+        };
+        self.spawn(session::run(setup, skep_manager::session));
+        if common.has_data_plane {
+            self.spawn(network::run(common.clone(), view.clone(), is_new));
+            self.spawn(network::follow_applied(view.clone()));
+            self.spawn(anycast::run(view.clone(), common.is_going_down.subscribe()));
+        } else {
+            self.spawn(network::apply_nothing(view.clone()));
+        }
+        self.spawn(condition::run(view.clone()));
+        self.spawn(local_networks::run(view.clone()));
+        self.spawn(description::run(engine.clone(), view.description.clone()));
+        self.spawn(attachments::run(engine.clone(), view.clone()));
+        self.spawn(stopped::run(common.driver.clone(), view.clone()));
+        self.spawn(autostart::run(engine.clone(), view.clone()));
+        for controller in skep_volume::controllers(&volume_context(common, &view)) {
+            self.spawn(controller);
+        }
+        self.spawn(search::run(view.clone()));
+        let reporter = view.clone();
+        self.spawn(metrics::run(
+            common.monitoring(),
+            view.monitoring(),
+            common.driver.clone(),
+            move |error| {
+                reporter.set_problem(Part::Metrics, error);
+            },
+        ));
+        let (manager, clock) = (view.manager.subscribe(), &common.clock);
+        self.spawn(skep_acme::run(
+            view.node_id.clone(),
+            manager.clone(),
+            clock.clone(),
+        ));
+        self.spawn(alerts::run(
+            common.monitoring(),
+            view.node_id.clone(),
+            manager.clone(),
+        ));
+        self.spawn(controller::run(
+            manager,
+            common.socket.clone(),
+            common.ui.clone(),
+            clock.clone(),
+        ));
+    }
+
+    /// Runs `work` as a task, and drops it when the membership ends.
+    fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.view.shutdown.clone();
+        self.tasks.spawn(async move {
+            shutdown.run_until_cancelled(work).await;
+        });
+    }
+
+    /// What the stored keys were locked with when the membership began.
+    pub fn first_lock(&self) -> Option<UnlockKey> {
+        self.first_lock.clone()
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Ends the tasks, reconciler included; the network goes on.
+    pub async fn quiesce(mut self) -> Member {
+        self.view.shutdown.cancel();
+        while let Some(ended) = self.tasks.join_next().await {
+            if let Err(error) = ended {
+                tracing::error!(error = %chain(&error), "a task of the membership");
+            }
+        }
+        self
+    }
+
+    /// Ends everything. Containers go on running. `remove`: kernel objects and local networks go too; otherwise they go
+    /// on forwarding. Collects errors as texts and goes on.
+    pub async fn stop(self, remove: bool) -> Vec<String> {
+        let quiet = self.quiesce().await;
+        let mut errors = Vec::new();
+        match quiet.view.network() {
+            Some(network) => errors.extend(network.stop(remove).await.err().map(|e| chain(&e))),
+            // It may have come up in part, or be there from before.
+            None if remove => errors.extend(quiet.leftover.remove().await.iter().map(|e| chain(e))),
+            None => {}
+        }
+        let running = quiet.running.lock().await.take();
+        if let Some(running) = running {
+            running.stop().await;
+        }
+        if remove {
+            // The state directory is emptied next. A ledger that is written after that would block the next init or join.
+            quiet.view.writes.close();
+            quiet.view.writes.wait().await;
+        }
+        errors
+    }
+}
+
+fn volume_context(common: &Common, view: &View) -> skep_volume::NodeContext {
+    skep_volume::NodeContext {
+        node_id: view.node_id.clone(),
+        cluster_id: view.cluster_id.clone(),
+        address: view.address.clone(),
+        state_dir: common.state_dir.clone(),
+        run_dir: common.run_dir(),
+        engine: common.engine.clone(),
+        clock: common.clock.clone(),
+        client: view.client.clone(),
+        identity: view.identity.subscribe(),
+        manager: view.manager.subscribe(),
+        desired: view.desired.subscribe(),
+        statuses: view.statuses.subscribe(),
+        relays: view.relays.clone(),
+        freezing: Arc::default(),
+        writes: view.writes.clone(),
+    }
+}

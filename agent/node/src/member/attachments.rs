@@ -1,0 +1,89 @@
+//! Releases the overlay addresses of standalone containers that no longer exist. Sets how often containers are checked, and how long
+//! an address is reserved before its container is created. `daemon/attach.rs` requests the addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use skep_docker::engine::{Engine, EngineError};
+use skep_host::causes::chain;
+use skep_model::{AttachmentItem, UpdateAttachment};
+use tokio::time::Instant;
+
+use crate::common::View;
+
+/// All attachments are compared with all containers this often; events make it quicker.
+const SWEEP: Duration = Duration::from_secs(30);
+/// A reservation that became no container after this time is given back.
+const RESERVATION: Duration = Duration::from_secs(120);
+
+pub async fn run(engine: Engine, view: View) {
+    let mut empty_since = BTreeMap::new();
+    loop {
+        if let Err(error) = sweep(&engine, &view, &mut empty_since).await {
+            tracing::debug!(error = %chain(&error), "look for containers of attachments");
+        }
+        wait(&engine).await;
+    }
+}
+
+/// Until a container is removed, or it is time anyway.
+async fn wait(engine: &Engine) {
+    let destroyed = async {
+        let Ok(events) = engine.events() else {
+            return std::future::pending().await;
+        };
+        let mut events = std::pin::pin!(events);
+        while let Some(Ok(event)) = events.next().await {
+            if event.action == "destroy" && event.task_id.is_empty() {
+                return;
+            }
+        }
+        std::future::pending().await
+    };
+    // Elapsing is the ordinary case.
+    let _elapsed = tokio::time::timeout(SWEEP, destroyed).await.is_err();
+}
+
+async fn sweep(
+    engine: &Engine,
+    view: &View,
+    empty_since: &mut BTreeMap<String, Instant>,
+) -> Result<(), EngineError> {
+    let desired = view.desired.borrow().clone();
+    let attachments = &desired.items.attachments;
+    empty_since.retain(|id, _| attachments.contains_key(id));
+    if attachments.is_empty() || !desired.complete {
+        return Ok(());
+    }
+    let present: BTreeSet<String> = engine.container_ids(None).await?.into_iter().collect();
+    for attachment in attachments.values() {
+        let gone = if attachment.container_id.is_empty() {
+            let since = empty_since
+                .entry(attachment.id.clone())
+                .or_insert_with(Instant::now);
+            since.elapsed() > RESERVATION
+        } else {
+            !present.contains(&attachment.container_id)
+        };
+        if gone {
+            give_back(view, attachment).await;
+        }
+    }
+    Ok(())
+}
+
+/// A failure is tried again with the next sweep.
+async fn give_back(view: &View, attachment: &AttachmentItem) {
+    let request = UpdateAttachment {
+        id: attachment.id.clone(),
+        node_id: view.node_id.clone(),
+        container_id: None,
+        remove: true,
+        stopped: None,
+    };
+    match view.client.update_attachment(request).await {
+        Ok(_) => tracing::info!(attachment = %attachment.id, "the address of a removed container is free"),
+        Err(error) => tracing::warn!(error = %chain(&error), "give an address back"),
+    }
+}

@@ -1,0 +1,64 @@
+//! Starts standalone containers (`docker run --restart=always`) that Docker could not restart because this node's network was down.
+//! That happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
+//! `core/autostart.rs` selects the containers.
+//!
+//! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_common::backoff::Backoff;
+use skep_docker::core::autostart::is_due;
+use skep_docker::engine::{Engine, EngineError};
+use skep_host::causes::chain;
+
+use crate::common::View;
+
+/// The first look after the network has come up finds nearly all. Later looks find what failed on an overloaded node.
+const LOOK: Duration = Duration::from_secs(60);
+
+pub async fn run(engine: Engine, view: View) {
+    if view.until(&view.network, Option::is_some).await.is_none() {
+        return;
+    }
+    let mut backoff = Backoff::new(Duration::from_secs(1), LOOK);
+    loop {
+        let items = view.desired.borrow().items.clone();
+        let attached = items.attachments.values().map(|item| item.container_id.as_str());
+        let pause = match start_due(&engine, &attached.collect()).await {
+            Ok(()) => {
+                backoff.reset();
+                LOOK
+            }
+            Err(error) => {
+                tracing::info!(error = %chain(&error), "containers on overlay networks may still wait for their restart");
+                backoff.next(rand::random())
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Tries all containers, and returns the first error.
+async fn start_due(engine: &Engine, attached: &BTreeSet<&str>) -> Result<(), EngineError> {
+    if attached.is_empty() {
+        return Ok(());
+    }
+    let exited = engine.exited_ids().await?;
+    let mut result = Ok(());
+    for id in exited.iter().filter(|id| attached.contains(id.as_str())) {
+        result = result.and(start_if_due(engine, id).await);
+    }
+    result
+}
+
+async fn start_if_due(engine: &Engine, id: &str) -> Result<(), EngineError> {
+    if engine.exited(id).await?.as_ref().is_some_and(is_due) {
+        engine.start(id).await?;
+        tracing::info!(
+            container = id,
+            "started a container that had waited for the network"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! Copies facts and problems from the node's network and manager into the node's status report (`core/condition.rs`). Other parts
+//! write to that report directly. The network and the manager cannot, because they do not depend on the membership code.
+
+use std::future::pending;
+
+use futures_util::future::{BoxFuture, select_all};
+use skep_manager::ControlError;
+use skep_model::ProviderReport;
+use skep_orchestrator::finding::Finding;
+use tokio::sync::watch;
+
+use crate::common::View;
+use crate::core::condition::Part;
+
+/// Runs until it is dropped.
+pub async fn run(view: View) {
+    loop {
+        let mut changes = Changes::default();
+        // The manager's notice has no channel. The notice is read again whenever the node has other news.
+        changes.read(view.condition.subscribe());
+        changes.read(view.description.subscribe());
+        let manager = changes.read(view.manager.subscribe());
+        let notice = manager.as_ref().and_then(|manager| manager.notice());
+        let halted = manager.and_then(|manager| changes.read(manager.halted()));
+        let network = changes.read(view.network.subscribe());
+        view.note(|condition| {
+            condition.set_problems(Part::ManagerData, notice);
+            condition.set_problems(
+                Part::Manager,
+                halted.map(|reason| ControlError::Halted(reason).to_string()),
+            );
+            let Some(network) = network else { return };
+            let (foreign, reach) = (changes.read(network.finding()), changes.read(network.reach()));
+            let problems = changes.read(network.problems());
+            condition.set_problems(Part::Outage, [changes.read(network.outage())]);
+            condition.set_problems(Part::Network, problems.into_iter().map(|problem| problem.text));
+            condition.set_problems(Part::Reach, reach.findings.iter().map(Finding::line));
+            condition.cut.clone_from(&reach.cut);
+            condition.dsr = (foreign.dsr, foreign.text);
+            condition.mtu = changes.read(network.mtu());
+            condition.tunnel_keys = changes.read(network.tunnel()).keys;
+            condition.provider = network.provider().map(|statuses| ProviderReport {
+                addresses: changes.read(statuses),
+            });
+        });
+        select_all(changes.0).await;
+    }
+}
+
+/// The next change of each channel that was read.
+#[derive(Default)]
+struct Changes(Vec<BoxFuture<'static, ()>>);
+
+impl Changes {
+    fn read<T: Clone + Send + Sync + 'static>(&mut self, mut channel: watch::Receiver<T>) -> T {
+        let value = channel.borrow_and_update().clone();
+        self.0.push(Box::pin(async move {
+            if channel.changed().await.is_err() {
+                pending().await
+            }
+        }));
+        value
+    }
+}

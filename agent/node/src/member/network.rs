@@ -1,0 +1,108 @@
+//! Starts the node's network as soon as the assignments identify this node, and then passes updates to the network. Sets the delay
+//! between start attempts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::backoff::Backoff;
+use skep_common::publish::publish;
+use skep_host::causes::chain;
+use skep_host::core::nat::local_address;
+use skep_model::desired::Desired;
+use skep_network::core::reach::words::data_path_port;
+use skep_network::floating_ip::core::ended::ended;
+use skep_network::{Feed, NetworkConfig};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::common::{Common, View};
+use crate::core::condition::Part;
+
+/// Runs until it is dropped. `is_new`: the node has just joined.
+pub async fn run(common: Common, view: View, is_new: bool) {
+    let feed = watch::Sender::new(Feed::default());
+    let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
+    common.driver.set_obstacle(None);
+    let (mut desired, mut statuses) = (view.desired.subscribe(), view.statuses.subscribe());
+    let mut going_down = common.is_going_down.subscribe();
+    loop {
+        let is_going_down = *going_down.borrow_and_update();
+        let now = desired.borrow_and_update().clone();
+        let next = Feed {
+            items: now.items.clone(),
+            index: now.index,
+            ended: Arc::new(ended(&now.items, &statuses.borrow_and_update(), is_going_down)),
+        };
+        feed.send_if_modified(|fed| {
+            // Most reports of tasks change nothing here.
+            let differs =
+                fed.index != next.index || fed.ended != next.ended || !Arc::ptr_eq(&fed.items, &next.items);
+            *fed = next;
+            differs
+        });
+        let mut pause = None;
+        if view.network().is_none()
+            && let Some(config) = config(&common, &view, &now, is_new)
+        {
+            let started = skep_network::start(config, common.driver.clone(), feed.subscribe()).await;
+            let problem = started.as_ref().err().map(|failure| chain(failure));
+            if let Some(error) = &problem {
+                tracing::error!(error, "the network of this node does not come up");
+                pause = Some(backoff.next(rand::random()));
+            }
+            common.driver.set_obstacle(problem.clone());
+            view.set_problem(Part::NetworkStart, problem);
+            if let Ok(up) = started {
+                view.network.send_replace(Some(Arc::new(up)));
+            }
+        }
+        tokio::select! {
+            Ok(()) = desired.changed() => {}
+            Ok(()) = statuses.changed() => {}
+            Ok(()) = going_down.changed() => {}
+            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+    }
+}
+
+/// Passes on which items the network has applied, so that the session can tell the managers.
+pub async fn follow_applied(view: View) {
+    let network = view.until(&view.network, Option::is_some).await.flatten();
+    let Some(mut applied) = network.map(|network| network.applied()) else {
+        return;
+    };
+    applied.mark_changed();
+    while applied.changed().await.is_ok() {
+        publish(&view.applied, *applied.borrow_and_update());
+    }
+}
+
+/// Without a data plane, all items count as applied at once.
+pub async fn apply_nothing(view: View) {
+    let mut desired = view.desired.subscribe();
+    desired.mark_changed();
+    while desired.changed().await.is_ok() {
+        publish(&view.applied, desired.borrow_and_update().index);
+    }
+}
+
+/// What the network needs to know, once the items say it.
+fn config(common: &Common, view: &View, desired: &Desired, is_new: bool) -> Option<NetworkConfig> {
+    let swarm = desired.items.swarm.as_ref()?;
+    let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;
+    Some(NetworkConfig {
+        state_dir: common.state_dir.clone(),
+        run_dir: common.run_dir(),
+        pin_dir: common.pin_dir.clone(),
+        engine: common.engine.clone(),
+        gateway: common.gateway.clone(),
+        hook: common.hook,
+        memory: common.memory,
+        data_path_address: local_address(view.nat, advertised),
+        self_index: swarm.self_index,
+        is_new,
+        data_path_port: data_path_port(&desired.items),
+        ingress_hook: common.ingress_hook.clone(),
+        identity: view.identity.subscribe(),
+    })
+}

@@ -1,0 +1,377 @@
+//! Renews this node's certificate, starts or stops its manager after `docker node promote` and `demote`, and locks its stored keys
+//! (`--autolock`). Tasks and the network keep running meanwhile. A failed step is retried, and appears as `role error` in
+//! `skep status`. `core/role.rs` decides when a renewal is due.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::backoff::Backoff;
+use skep_common::blocking::blocking;
+use skep_common::publish::publish;
+use skep_host::causes::chain;
+use skep_manager::{
+    ClientError, Identity, InvalidKey, JoinError, RunError, RunningManager, UnlockKey, state_dir,
+};
+use skep_model::desired::Desired;
+use skep_orchestrator::root;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use crate::common::{Duty, View};
+use crate::core::condition::Part;
+use crate::core::role::{Own, Step, may_replace, next, term};
+
+/// The clock may be set, so the time is looked at anew at least this often.
+const LOOK: Duration = Duration::from_secs(3600);
+/// How soon is noticed that this node's manager stopped because its disk took no writes, and that the disk does again.
+const DISK: Duration = Duration::from_secs(5);
+/// The leader's answer to [`Step::Enter`] can arrive before the log entries that make this manager a member. The entries get this long
+/// before the leader is asked again.
+const ENTRIES: Duration = Duration::from_millis(300);
+
+/// The manager of this node, shared with whoever ends the membership.
+pub type Running = Arc<Mutex<Option<RunningManager>>>;
+
+pub struct Setup {
+    pub view: View,
+    pub state_dir: PathBuf,
+    pub running: Running,
+    /// Raft id of the manager that this node had when its agent ended, until it is started again.
+    pub stored: Option<u64>,
+    /// What the stored keys are locked with now.
+    pub lock: Option<UnlockKey>,
+    /// The certificate in use is not on the disk: a full disk must not end this node's membership.
+    pub is_unsaved: bool,
+    /// The newest feature level that this node supports.
+    pub newest_level: u32,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RoleError {
+    #[error("renew the node's certificate")]
+    Renew(#[source] ClientError),
+    #[error(
+        "the new certificate has ended by this node's clock: this clock or that of the managers is wrong"
+    )]
+    Ended,
+    #[error("the new certificate does not work: the old one stays")]
+    Prove(#[source] ClientError),
+    #[error("the manager that was asked does not know yet whether this node is a manager or a worker")]
+    Early,
+    #[error("store the node's certificate")]
+    Store(#[source] RunError),
+    #[error("start the manager of this node")]
+    Start(#[source] RunError),
+    #[error("become a member of Raft")]
+    Enter(#[source] JoinError),
+    #[error("end the manager of this node")]
+    Stop(#[source] RunError),
+    #[error("read the swarm's unlock key")]
+    Key(#[source] InvalidKey),
+    #[error("lock or open what this manager stored")]
+    Lock(#[source] RunError),
+}
+
+/// Runs until the membership ends. Only waits are cut short then. A step that starts or stops the manager, or that writes files,
+/// runs to its end: the next step of the node may remove those files, or start another manager.
+pub async fn run(mut setup: Setup) {
+    let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
+    let mut chance: f64 = rand::random();
+    let started = Instant::now();
+    let mut renewed = None;
+    let mut is_refused = false;
+    let shutdown = setup.view.shutdown.clone();
+    let mut desired = setup.view.desired.subscribe();
+    while !shutdown.is_cancelled() {
+        // Before anything is decided by it: what changes from now on is looked at again.
+        let state = setup.state();
+        let due_in = setup.due_in(chance, started, renewed);
+        let own = Own {
+            is_refused,
+            ..setup.own(due_in.is_zero()).await
+        };
+        let step = next(&own, desired.borrow_and_update().items.swarm.as_ref());
+        if step != Step::Rest {
+            tracing::info!(?step, "role of this node");
+        }
+        let done = match step {
+            Step::Renew => setup.renew().await,
+            Step::Restart => {
+                setup.end().await;
+                Ok(())
+            }
+            Step::Start(raft_id) => setup.start(raft_id).await,
+            Step::Enter => shutdown
+                .run_until_cancelled(setup.enter())
+                .await
+                .unwrap_or(Ok(())),
+            Step::Stop => setup.stop().await,
+            Step::Rest => setup.keep().await,
+        };
+        is_refused = done.is_err() && matches!(step, Step::Start(_));
+        setup.tell(done.as_ref().err());
+        match (done, step) {
+            (Ok(()), Step::Rest) => {
+                backoff.reset();
+                let look = if own.raft_id.is_some() { DISK } else { LOOK };
+                shutdown
+                    .run_until_cancelled(changed(&mut desired, state, due_in.min(look)))
+                    .await;
+            }
+            (Ok(()), Step::Renew) => (chance, renewed) = (rand::random(), Some(Instant::now())),
+            (Ok(()), Step::Enter) if !setup.own(false).await.member => {
+                shutdown.run_until_cancelled(tokio::time::sleep(ENTRIES)).await;
+            }
+            (Ok(()), _) => {}
+            (Err(error), _) => {
+                tracing::warn!(error = %chain(&error), "role of this node");
+                let pause = tokio::time::sleep(backoff.next(rand::random()));
+                shutdown.run_until_cancelled(pause).await;
+            }
+        }
+    }
+}
+
+impl Setup {
+    /// Until the certificate is to be renewed; zero when it is time. `renewed`: when this run of the agent did it last. That counts
+    /// before any clock: by one that is months ahead it would always be time, and by one that is months behind never.
+    fn due_in(&self, chance: f64, started: Instant, renewed: Option<Instant>) -> Duration {
+        let Some(names) = self.view.identity.borrow().names() else {
+            return Duration::ZERO;
+        };
+        let by_clock =
+            || u64::try_from(self.view.credentials.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
+        let used = match renewed {
+            Some(at) => at.elapsed(),
+            None => Duration::from_secs(by_clock()).max(started.elapsed()),
+        };
+        term(&names, chance).saturating_sub(used)
+    }
+
+    async fn own(&self, due: bool) -> Own {
+        let running = self.running.lock().await;
+        let identity = self.view.identity.borrow().clone();
+        Own {
+            certified: identity.raft_id,
+            trust_digest: root::digest(&identity.root_pem),
+            due,
+            raft_id: running.as_ref().map(|r| r.raft_id),
+            member: running.as_ref().is_some_and(RunningManager::is_member),
+            stored: self.stored,
+            is_refused: false,
+            is_stranded: running
+                .as_ref()
+                .is_some_and(|running| running.manager.is_stranded())
+                && self.view.problem(Part::Storage).is_none(),
+        }
+    }
+
+    /// Ends the manager, to be started again. Until then, users read why it had stopped.
+    async fn end(&mut self) {
+        let running = self.running.lock().await.take();
+        if let Some(running) = running {
+            self.stored = Some(running.raft_id);
+            running.stop().await;
+        }
+    }
+
+    fn tell(&self, error: Option<&RoleError>) {
+        let duty = Duty {
+            is_starting: self.stored.is_some(),
+            error: error.map(|error| chain(error)).unwrap_or_default(),
+        };
+        // The other managers learn only why a manager does not start again.
+        self.view
+            .set_problem(Part::Role, duty.is_starting.then(|| duty.error.clone()));
+        publish(&self.view.duty, duty);
+    }
+
+    /// The swarm's state as this node's manager has it, all of it seen.
+    fn state(&self) -> Option<watch::Receiver<Arc<ClusterState>>> {
+        let mut state = self.view.manager.borrow().as_ref()?.state();
+        state.mark_unchanged();
+        Some(state)
+    }
+
+    /// A new certificate that has worked once.
+    async fn fetch(&self) -> Result<Identity, RoleError> {
+        let renewed = self.view.client.renew().await.map_err(RoleError::Renew)?;
+        let now = self.view.credentials.clock.now_s();
+        let old = self.view.identity.borrow().names();
+        let is_better = old
+            .zip(renewed.names())
+            .is_none_or(|(old, new)| may_replace(&old, &new, now));
+        if !is_better {
+            return Err(RoleError::Ended);
+        }
+        // Until it has worked, a crash leaves the old one.
+        self.view.client.prove(&renewed).await.map_err(RoleError::Prove)?;
+        Ok(renewed)
+    }
+
+    async fn renew(&mut self) -> Result<(), RoleError> {
+        let Some(renewed) = self
+            .view
+            .shutdown
+            .run_until_cancelled(self.fetch())
+            .await
+            .transpose()?
+        else {
+            return Ok(());
+        };
+        if let Some(running) = &*self.running.lock().await {
+            running.renewed(renewed.clone());
+        }
+        let told = self.view.desired.borrow().items.swarm.clone();
+        let early = told.is_some_and(|told| {
+            let role = told.raft_id != renewed.raft_id;
+            role || told.trust_digest != root::digest(&renewed.root_pem)
+        });
+        self.view.identity.send_replace(renewed);
+        self.save().await?;
+        if early { Err(RoleError::Early) } else { Ok(()) }
+    }
+
+    async fn save(&mut self) -> Result<(), RoleError> {
+        self.is_unsaved = true;
+        let (state_dir, lock) = (self.state_dir.clone(), self.lock.clone());
+        let identity = self.view.identity.borrow().clone();
+        blocking(move || identity.store(&state_dir, lock.as_ref()))
+            .await
+            .map_err(|error| RoleError::Store(error.into()))?;
+        self.is_unsaved = false;
+        Ok(())
+    }
+
+    /// What there is to do while nothing changes.
+    async fn keep(&mut self) -> Result<(), RoleError> {
+        if self.is_unsaved {
+            self.save().await?;
+        }
+        self.relock().await
+    }
+
+    async fn start(&mut self, raft_id: u64) -> Result<(), RoleError> {
+        let identity = self.view.identity.borrow().clone();
+        let (told, clock) = (
+            self.view.managers.borrow().roster.clone(),
+            self.view.credentials.clock.clone(),
+        );
+        // Held throughout: who ends the membership finds it here or not at all.
+        let mut slot = self.running.lock().await;
+        let started = skep_manager::promote(
+            &self.state_dir,
+            &identity,
+            raft_id,
+            self.lock.clone(),
+            told,
+            clock,
+            self.newest_level,
+        )
+        .await;
+        let running = slot.insert(started.map_err(RoleError::Start)?);
+        if self.stored.take() == Some(raft_id) {
+            self.view
+                .manager
+                .send_replace(Some(Arc::new(running.manager.clone())));
+        }
+        Ok(())
+    }
+
+    /// The API shows the manager when it knows the swarm's state.
+    async fn enter(&mut self) -> Result<(), RoleError> {
+        let running = self.running.lock().await;
+        let Some(running) = &*running else { return Ok(()) };
+        let mut managers = self.view.managers.borrow().clone();
+        let listed = managers.addresses.clone();
+        managers.addresses.retain(|address| *address != running.advertise);
+        // A voter that only has another address may be the one that leads.
+        let own = running.is_voter().then(|| running.advertise.clone());
+        managers.addresses.extend(own);
+        // The leader may have moved too. This step is then taken again with the leader's new address.
+        let mut told = self.view.managers.subscribe();
+        let has_news = async { told.wait_for(|now| now.addresses != listed).await.is_ok() };
+        // The managers refuse a node that was demoted meanwhile, and the node would go on asking them.
+        let mut desired = self.view.desired.subscribe();
+        let has_other_role = |desired: &Desired| {
+            let told = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
+            told.is_some_and(|raft_id| raft_id != running.raft_id)
+        };
+        let is_demoted = async { desired.wait_for(has_other_role).await.is_ok() };
+        tokio::select! {
+            true = is_demoted => return Ok(()),
+            entered = skep_manager::enter(running, managers) => entered.map_err(RoleError::Enter)?,
+            true = has_news, if running.is_voter() => return Ok(()),
+        }
+        self.view
+            .manager
+            .send_replace(Some(Arc::new(running.manager.clone())));
+        Ok(())
+    }
+
+    async fn stop(&mut self) -> Result<(), RoleError> {
+        self.view.manager.send_replace(None);
+        let running = self.running.lock().await.take();
+        let generation = self
+            .view
+            .desired
+            .borrow()
+            .items
+            .swarm
+            .as_ref()
+            .map_or(0, |swarm| swarm.generation);
+        skep_manager::demote(&self.state_dir, running, generation, self.lock.as_ref())
+            .await
+            .map_err(RoleError::Stop)?;
+        self.stored = None;
+        // A worker's key is never locked.
+        self.lock = None;
+        self.save().await
+    }
+
+    /// Locks with the swarm's unlock key, or opens, as the swarm's spec says.
+    async fn relock(&mut self) -> Result<(), RoleError> {
+        let manager = self.view.manager();
+        let Some(manager) = manager else { return Ok(()) };
+        let state = manager.state().borrow().clone();
+        let Some(cluster) = &state.cluster else {
+            return Ok(());
+        };
+        let wanted = UnlockKey::stored(&cluster.unlock_key).map_err(RoleError::Key)?;
+        if wanted == self.lock {
+            return Ok(());
+        }
+        let (state_dir, identity) = (self.state_dir.clone(), self.view.identity.borrow().clone());
+        let (old, new) = (self.lock.clone(), wanted.clone());
+        blocking(move || state_dir::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))
+            .await
+            .map_err(RoleError::Lock)?;
+        tracing::info!(locked = wanted.is_some(), "the lock of this manager changed");
+        self.lock = wanted;
+        Ok(())
+    }
+}
+
+/// Waits for another word of the managers, another state, or the time.
+async fn changed(
+    desired: &mut watch::Receiver<Desired>,
+    state: Option<watch::Receiver<Arc<ClusterState>>>,
+    limit: Duration,
+) {
+    let state = async {
+        match state {
+            Some(mut state) => state.changed().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        Ok(()) = desired.changed() => {}
+        Ok(()) = state => {}
+        () = tokio::time::sleep(limit) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;

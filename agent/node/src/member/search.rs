@@ -1,0 +1,118 @@
+//! While no manager answers this node, the node looks for managers at new addresses. This file decides where the node looks, and how
+//! often.
+//!
+//! A manager that has moved, or was restored on a new host, sends its probes from the new address. The manager's host name may also
+//! resolve to that address. The node accepts only a manager with a certificate of this swarm.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_host::causes::chain;
+use skep_host::core::address::DEFAULT_PORT;
+use skep_manager::{GreetError, greet};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::common::View;
+
+const PROBES_PAUSE: Duration = Duration::from_secs(1);
+/// An ordinary change of the leader is over sooner, and asks no DNS server.
+const NAMES_PAUSE: Duration = Duration::from_secs(5);
+
+/// Runs for ever.
+pub async fn run(view: View) {
+    let by_probes = async {
+        loop {
+            wait_while_lost(&view, PROBES_PAUSE).await;
+            share_known(&view);
+            try_hosts(&view, probe_sources(&view)).await;
+        }
+    };
+    let by_names = async {
+        loop {
+            wait_while_lost(&view, NAMES_PAUSE).await;
+            try_hosts(&view, resolve(manager_names(&view)).await).await;
+        }
+    };
+    tokio::join!(by_probes, by_names);
+}
+
+/// Returns when the node had no session both before and after a pause.
+async fn wait_while_lost(view: &View, pause: Duration) {
+    let mut link = view.link.subscribe();
+    loop {
+        // The view keeps the channel open.
+        drop(link.wait_for(|link| link.manager.is_none()).await);
+        sleep(pause).await;
+        if link.borrow().manager.is_none() {
+            return;
+        }
+    }
+}
+
+/// The session also knows earlier addresses of the managers. This node's manager does not, and another manager may be back at one.
+fn share_known(view: &View) {
+    let Some(manager) = view.manager() else { return };
+    for address in &view.managers.borrow().addresses {
+        manager.look_at(address);
+    }
+}
+
+/// Addresses that probes come from, but that the senders are not known by.
+fn probe_sources(view: &View) -> Vec<IpAddr> {
+    let network = view.network();
+    network.map(|network| network.new_sources()).unwrap_or_default()
+}
+
+fn manager_names(view: &View) -> Vec<String> {
+    let items = view.desired.borrow().items.clone();
+    let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    let others = managers.filter(|manager| manager.node_id != view.node_id);
+    let names = others.filter_map(|manager| Some(items.peers.get(&manager.node_id)?.hostname.clone()));
+    names.filter(|name| !name.is_empty()).collect()
+}
+
+/// Uses a thread of its own: the agent would wait for a blocking task when it ends, and a DNS server may be silent for long.
+async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
+    let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
+    let look_up = move || {
+        // Most hosts have no name in DNS.
+        let found = names.iter().flat_map(|name| (name.as_str(), 0).to_socket_addrs());
+        drop(sender.send(found.flatten().map(|address| address.ip()).collect()));
+    };
+    if let Err(error) = std::thread::Builder::new().spawn(look_up) {
+        tracing::warn!(error = %chain(&error), "look up the names of the managers");
+    }
+    resolved.await.unwrap_or_default()
+}
+
+/// Tries the usual port, and the ports that the managers had.
+async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
+    let known = view.managers.borrow().addresses.clone();
+    let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();
+    let ports: BTreeSet<u16> = known.iter().map(SocketAddr::port).chain([DEFAULT_PORT]).collect();
+    let mut places = BTreeSet::new();
+    for host in hosts.into_iter().filter(|host| !host.is_loopback()) {
+        places.extend(ports.iter().map(|port| SocketAddr::new(host, *port)));
+    }
+    let mut tries = Vec::new();
+    for place in places.difference(&known) {
+        tries.push(try_address(view, place.to_string()));
+    }
+    join_all(tries).await;
+}
+
+async fn try_address(view: &View, address: String) {
+    match greet(&view.credentials, &address).await {
+        // The session shows a refusal in `skep status`.
+        Ok(()) | Err(GreetError::Refused { .. }) => {
+            tracing::info!(address, "found a manager at a new address");
+            view.add_manager(&address);
+        }
+        Err(error @ GreetError::Nobody { .. }) => {
+            tracing::debug!(error = %chain(&error), "look for the managers")
+        }
+    }
+}

@@ -1,0 +1,454 @@
+//! Runs this node's tasks as containers. Sets how often containers are listed and how many start at a time. Also decides when to retry
+//! a failed step, and when to show its error. `core/plan.rs` chooses each task's next step, and `reconciler/work.rs` runs the step.
+//!
+//! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns the observed state. Slow
+//! Engine calls run concurrently, at most one per task, and send back a result. An event or a result only triggers a new inspection of
+//! its container. The exception is a container's exit, which is taken from the event itself.
+//!
+//! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as lost only when its
+//! container list or its event stream fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::FileError;
+use skep_common::backoff::Backoff;
+use skep_docker::core::container::Phase;
+use skep_docker::engine::pulls::Pulls;
+use skep_docker::engine::{ContainerEvent, Engine, EngineError};
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::TaskFiles;
+use skep_host::causes::chain;
+use skep_model::TaskState;
+use skep_model::desired::Desired;
+use skep_orchestrator::sockets::Sockets;
+use skep_volume::identity::prepare::Preparer;
+use skep_volume::local::store::Store;
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use crate::common::View;
+use crate::core::condition::Part;
+use crate::core::leftover::leftover;
+use crate::core::listing::{is_news, without_inspection};
+use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
+
+mod etc_files;
+mod events;
+mod inspections;
+#[cfg(test)]
+mod tests;
+mod turns;
+mod work;
+
+use events::Event;
+use inspections::{Inspected, Inspections};
+use turns::Turns;
+use work::{Outcome, Worker};
+
+/// The Engine is looked at as a whole this often, whatever its events said.
+const RELIST: Duration = Duration::from_secs(10);
+
+/// An Engine that is away for longer does not just restart: the node gets no new tasks then.
+const RESTART: Duration = Duration::from_secs(15);
+
+/// A create or start that takes longer no longer counts towards [`parallel_starts`]: its volume's server may be down.
+const LONGEST_TURN: Duration = Duration::from_secs(10);
+
+/// How long the Engine may take for what it began before the shutdown.
+const LAST_CALLS: Duration = Duration::from_secs(5);
+
+/// What the reconciler is made of.
+pub struct Setup {
+    pub engine: Engine,
+    pub files: TaskFiles,
+    pub sockets: Sockets,
+    pub gateway: GatewayFiles,
+    pub view: View,
+}
+
+struct Finished {
+    task_id: String,
+    outcome: Outcome,
+}
+
+struct Reconciler {
+    desired: watch::Receiver<Desired>,
+    worker: Arc<Worker>,
+    inspections: Inspections,
+    observed: Observed,
+    backoffs: BTreeMap<String, Backoff>,
+    started: Instant,
+    results: (mpsc::Sender<Finished>, mpsc::Receiver<Finished>),
+    /// Tasks that something was made for on this host.
+    made: BTreeSet<String>,
+    /// Looks for such tasks on the disk, which may be slow. At most one search is under way.
+    search: JoinSet<Result<BTreeSet<String>, FileError>>,
+    /// Twin networks may have become unused.
+    tidy: bool,
+}
+
+/// Containers created or started at the same time: a large create must not stall the machine. Each keeps about one core busy.
+fn parallel_starts() -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    cores.max(2) * 2
+}
+
+/// Runs until shutdown; stops no container then.
+pub async fn run(setup: Setup) {
+    let reconciler = Reconciler::new(setup);
+    let (shutdown, calls) = (
+        reconciler.worker.view.shutdown.clone(),
+        reconciler.worker.calls.clone(),
+    );
+    // A task of its own, because the disk may hang.
+    let worker = reconciler.worker.clone();
+    let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
+    tokio::select! {
+        () = reconciler.forever() => {}
+        () = shutdown.cancelled() => {}
+    }
+    calls.close();
+    if tokio::time::timeout(LAST_CALLS, calls.wait()).await.is_err() {
+        tracing::warn!("the Engine is still making or starting containers");
+    }
+}
+
+impl Reconciler {
+    fn new(setup: Setup) -> Reconciler {
+        let store = Store {
+            engine: setup.engine.clone(),
+            state_dir: setup.files.state_dir(),
+        };
+        let worker = Worker {
+            volumes: Preparer::new(store),
+            engine: setup.engine,
+            files: setup.files,
+            sockets: setup.sockets,
+            view: setup.view,
+            turns: Turns::new(parallel_starts(), LONGEST_TURN),
+            pulls: Pulls::default(),
+            own_images: Mutex::new(true),
+            gateway: setup.gateway,
+            calls: TaskTracker::new(),
+        };
+        Reconciler {
+            inspections: Inspections::new(worker.engine.clone()),
+            desired: worker.view.desired.subscribe(),
+            worker: Arc::new(worker),
+            observed: Observed::default(),
+            backoffs: BTreeMap::new(),
+            started: Instant::now(),
+            // As many results as there can be tasks under way; a full queue only delays a worker.
+            results: mpsc::channel(1024),
+            made: BTreeSet::new(),
+            search: JoinSet::new(),
+            tidy: true,
+        }
+    }
+
+    async fn forever(mut self) {
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+        let mut lost = Instant::now();
+        loop {
+            match self.attach_to_engine().await {
+                Ok(events) => {
+                    backoff.reset();
+                    self.worker.view.set_problem(Part::Engine, None);
+                    let error = self.with_engine(events).await;
+                    lost = Instant::now();
+                    tracing::warn!(error = %chain(&error), "lost the Docker Engine");
+                }
+                Err(error) => {
+                    tracing::info!(error = %chain(&error), "waiting for the Docker Engine");
+                    if lost.elapsed() > RESTART {
+                        let problem =
+                            "the Docker Engine of this node does not answer: see systemctl status docker";
+                        self.worker
+                            .view
+                            .set_problem(Part::Engine, Some(problem.to_string()));
+                    }
+                }
+            }
+            tokio::time::sleep(backoff.next(rand::random())).await;
+        }
+    }
+
+    /// Subscribes first and lists then, so nothing falls between.
+    async fn attach_to_engine(&mut self) -> Result<mpsc::Receiver<Event>, EngineError> {
+        self.worker.engine.negotiate().await?;
+        let info = self.worker.engine.info().await?;
+        self.worker.view.description.send_replace(Some(info.description));
+        let events = events::follow(&self.worker.engine)?;
+        self.list().await?;
+        // A container that was restarted while no events came has the same row, but another process.
+        for container in self.observed.containers.values() {
+            if matches!(container.phase, Phase::Running { .. }) {
+                self.inspections
+                    .changed(container.id.clone(), container.task_id.clone());
+            }
+        }
+        Ok(events)
+    }
+
+    async fn list(&mut self) -> Result<(), EngineError> {
+        let rows = self.worker.engine.task_rows().await?;
+        let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
+        self.observed.containers.retain(|id, _| listed.contains(id));
+        for row in rows {
+            if is_news(self.observed.containers.get(&row.id), &row) {
+                self.inspections.listed(row);
+            }
+        }
+        if self.search.is_empty() {
+            let files = self.worker.files.clone();
+            self.search.spawn_blocking(move || files.task_ids());
+        }
+        Ok(())
+    }
+
+    /// The loop while the Engine answers; ends with the error that ended it.
+    async fn with_engine(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
+        let mut relist = tokio::time::interval(RELIST);
+        relist.tick().await;
+        loop {
+            let plan = self.step();
+            let wake = plan.wake_at.map(|at| self.started + Duration::from_millis(at));
+            let seen = tokio::select! {
+                Ok(()) = self.desired.changed() => {
+                    self.tidy = true;
+                    Ok(())
+                }
+                Some(finished) = self.results.1.recv() => {
+                    self.finish(finished);
+                    Ok(())
+                }
+                Some(results) = self.inspections.next() => self.learn_all(results).await,
+                Some(Ok(found)) = self.search.join_next() => {
+                    match found {
+                        Ok(task_ids) => self.made.extend(task_ids),
+                        Err(error) => tracing::warn!(error = %chain(&error), "look for files of tasks"),
+                    }
+                    Ok(())
+                }
+                event = events.recv() => self.see_all(event, &mut events),
+                () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
+                _ = relist.tick() => {
+                    self.tidy = true;
+                    self.list().await
+                }
+            };
+            if let Err(error) = seen {
+                return error;
+            }
+        }
+    }
+
+    /// One round: plans, starts what is to be done, publishes what is to be said.
+    fn step(&mut self) -> Plan {
+        let desired = self.desired.borrow_and_update().clone();
+        let now = self.now();
+        self.observed.inspected = self.inspections.task_ids();
+        self.observed.note(&desired, now);
+        self.backoffs
+            .retain(|id, _| self.observed.retry_at.contains_key(id));
+        let before = self.observed.statuses.clone();
+        let plan = plan(&desired, &self.observed, now, wall());
+        for action in &plan.actions {
+            self.execute(action.clone(), &desired);
+        }
+        if self.observed.statuses != before {
+            self.publish();
+        }
+        for task_id in leftover(&self.made, &desired, &self.observed) {
+            self.made.remove(&task_id);
+            self.remove_files(task_id);
+        }
+        // Between create and start, Docker does not protect a container's networks from removal.
+        let is_quiet = self.observed.busy.is_empty() && self.observed.inspected.is_empty();
+        if self.tidy && is_quiet {
+            self.tidy = false;
+            self.tidy_networks();
+        }
+        plan
+    }
+
+    fn execute(&mut self, action: Action, desired: &Desired) {
+        if let Action::Report { task_id, status } = action {
+            tracing::debug!(task = %task_id, message = %status.message, err = %status.err, "task");
+            self.observed.statuses.insert(task_id, status);
+            return;
+        }
+        let task_id = action.task_id().to_string();
+        self.observed.busy.insert(task_id.clone());
+        if let Action::Create { task_id } = &action {
+            self.made.insert(task_id.clone());
+        }
+        let (worker, results, desired) = (self.worker.clone(), self.results.0.clone(), desired.clone());
+        tokio::spawn(async move {
+            let outcome = worker.perform(action, &desired).await;
+            if results.send(Finished { task_id, outcome }).await.is_err() {
+                tracing::debug!("a result after the end");
+            }
+        });
+    }
+
+    fn finish(&mut self, finished: Finished) {
+        let Finished { task_id, outcome } = finished;
+        self.observed.busy.remove(&task_id);
+        match outcome {
+            Outcome::Look(container_id) => {
+                self.backoffs.remove(&task_id);
+                self.observed.retry_at.remove(&task_id);
+                self.inspections.changed(container_id, task_id);
+            }
+            Outcome::Listens => {
+                self.observed.listening.insert(task_id);
+            }
+            Outcome::Connected(networks) => {
+                self.observed.connected.insert(task_id, networks);
+            }
+            Outcome::Drained => {
+                self.observed.drained.insert(task_id);
+            }
+            Outcome::Ended { state, message, err } => {
+                let known = self.observed.statuses.get(&task_id).map_or(0, |s| s.state);
+                if state as i32 > known {
+                    let container = self.observed.containers.values().find(|c| c.task_id == task_id);
+                    let status = status(state, message, err, container, wall());
+                    tracing::info!(task = %task_id, state = %message, err = %status.err, "task ended");
+                    self.observed.statuses.insert(task_id, status);
+                    self.publish();
+                }
+            }
+            Outcome::Again { reason } => self.try_later(task_id, &reason),
+        }
+    }
+
+    fn try_later(&mut self, task_id: String, reason: &str) {
+        // A first failure may be over in a moment.
+        if self.backoffs.contains_key(&task_id) {
+            self.say_obstacle(&task_id, reason);
+        }
+        let backoff = self.backoffs.entry(task_id.clone());
+        let backoff = backoff.or_insert(Backoff::new(Duration::from_millis(200), Duration::from_secs(10)));
+        let delay = backoff.next(rand::random());
+        tracing::warn!(task = %task_id, %reason, ?delay, "will try again");
+        let at = self.now() + delay.as_millis() as Millis;
+        self.observed.retry_at.insert(task_id, at);
+    }
+
+    /// A task that cannot start shows why, though its node goes on trying.
+    fn say_obstacle(&mut self, task_id: &str, reason: &str) {
+        let status = self.observed.statuses.get_mut(task_id);
+        let status = status.filter(|s| s.state < TaskState::Running as i32 && s.err != reason);
+        let Some(status) = status else { return };
+        status.err = reason.to_string();
+        status.timestamp = wall();
+        self.publish();
+    }
+
+    fn publish(&self) {
+        let statuses = Arc::new(self.observed.statuses.clone());
+        self.worker.view.statuses.send_replace(statuses);
+    }
+
+    /// Takes one event and all that wait behind it.
+    fn see_all(
+        &mut self,
+        first: Option<Event>,
+        events: &mut mpsc::Receiver<Event>,
+    ) -> Result<(), EngineError> {
+        self.see(first.ok_or_else(events::ended)??);
+        while let Ok(event) = events.try_recv() {
+            self.see(event?);
+        }
+        Ok(())
+    }
+
+    /// The Engine tells of a container's end before it takes the container's network down, and answers no inspection meanwhile.
+    /// The event itself counts then, unless the answer of an earlier inspection could still overwrite it.
+    fn see(&mut self, event: ContainerEvent) {
+        let id = event.container_id;
+        let exit_code = event.exit_code.filter(|_| event.action == "die");
+        if let Some(code) = exit_code
+            && !self.inspections.is_under_way(&id)
+            && self.observed.end(&id, code, &self.desired.borrow())
+        {
+            return;
+        }
+        self.inspections.changed(id, event.task_id);
+    }
+
+    /// After a failed inspection, the list must say how the container is before its task goes on. Otherwise a job that has run and
+    /// ended could still count as created, and be started again.
+    async fn learn_all(&mut self, results: Vec<Inspected>) -> Result<(), EngineError> {
+        let needs_list = results
+            .iter()
+            .any(|result| result.answer.is_err() && result.row.is_none());
+        results.into_iter().for_each(|inspected| self.learn(inspected));
+        if needs_list {
+            self.list().await?;
+        }
+        Ok(())
+    }
+
+    /// A container that cannot be inspected never counts as gone: a second one would start on its volumes.
+    fn learn(&mut self, inspected: Inspected) {
+        let containers = &mut self.observed.containers;
+        match inspected.answer {
+            Ok(Some(container)) => {
+                containers.insert(container.id.clone(), container);
+            }
+            Ok(None) => self.tidy |= containers.remove(&inspected.container_id).is_some(),
+            Err(error) => match inspected.row {
+                Some(row) => {
+                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "only the list tells of this container");
+                    let container = without_inspection(containers.get(&row.id), row);
+                    containers.insert(inspected.container_id, container);
+                }
+                None => self.try_later(inspected.task_id, &chain(&error)),
+            },
+        }
+    }
+
+    /// While an ended container is kept, what it mounts from disk stays with it. What cannot be removed now is found again
+    /// when everything is listed.
+    fn remove_files(&self, task_id: String) {
+        let files = self.worker.files.clone();
+        let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);
+        tokio::task::spawn_blocking(move || {
+            let removed = if is_kept {
+                files.forget(&task_id)
+            } else {
+                files.remove(&task_id)
+            };
+            if let Err(error) = removed {
+                tracing::warn!(error = %chain(&error), "remove files of a task");
+            }
+        });
+    }
+
+    fn tidy_networks(&self) {
+        let Some(network) = self.worker.view.network() else {
+            return;
+        };
+        tokio::spawn(async move {
+            if let Err(error) = network.remove_unused_twins().await {
+                tracing::warn!(error = %chain(&error), "remove unused networks");
+            }
+        });
+    }
+
+    fn now(&self) -> Millis {
+        self.started.elapsed().as_millis() as Millis
+    }
+}
+
+/// Unix time in nanoseconds.
+fn wall() -> i64 {
+    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,43 @@
+//! Filters Docker's container events and puts them in a bounded queue. `reconciler.rs` handles them.
+
+use bollard::errors::Error as BollardError;
+use futures_util::StreamExt;
+use skep_docker::engine::{ContainerEvent, Engine, EngineError};
+use tokio::sync::mpsc;
+
+/// An event of a task's container, or why the stream of events broke.
+pub type Event = Result<ContainerEvent, EngineError>;
+
+/// Starts to follow. The queue holds 256 events; when it is full the Engine's stream waits.
+pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
+    let stream = engine.events()?;
+    let (sender, receiver) = mpsc::channel(256);
+    tokio::spawn(async move {
+        let mut stream = std::pin::pin!(stream);
+        loop {
+            let event = tokio::select! {
+                event = stream.next() => event,
+                () = sender.closed() => return,
+            };
+            let Some(event) = event else { return };
+            if event.as_ref().is_ok_and(|event| event.task_id.is_empty()) {
+                continue;
+            }
+            if sender.send(event).await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(receiver)
+}
+
+/// The stream ended without an error: the Engine shut down.
+pub fn ended() -> EngineError {
+    EngineError::Unreachable {
+        operation: "follow events of",
+        object: "the Docker Engine".to_string(),
+        source: Box::new(BollardError::IOError {
+            err: std::io::ErrorKind::UnexpectedEof.into(),
+        }),
+    }
+}

@@ -1,0 +1,256 @@
+//! Tests the reconciler's loop against a scripted Docker Engine, with a paused clock.
+
+mod creating;
+mod engine;
+mod observing;
+mod pulling;
+mod stopping;
+
+use skep_model::TaskState::{Assigned, Failed, Running, Starting};
+use skep_model::{Items, TaskItem, TaskStatus};
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use engine::{Fault, ScriptedEngine};
+
+/// Of the paused clock. Shorter than one call that hangs, where a test says "at once".
+const AT_ONCE: Duration = Duration::from_secs(5);
+const SOME_LISTS: Duration = Duration::from_secs(45);
+/// Long enough for a few calls that the Engine answers, and shorter than every timeout of a call.
+const MOMENT: Duration = Duration::from_secs(1);
+
+const CREATE: &str = "POST /containers/create";
+
+struct Node {
+    engine: ScriptedEngine,
+    view: View,
+    directory: TempDir,
+    reconciler: Option<JoinHandle<()>>,
+}
+
+impl Node {
+    /// `running`: tasks whose containers ran before the agent started, with their faults.
+    fn start(running: &[(&str, Option<Fault>)]) -> Node {
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        tokio::spawn(async {
+            loop {
+                sleep(Duration::from_millis(10)).await;
+            }
+        });
+        let (directory, engine) = (tempfile::tempdir().unwrap(), ScriptedEngine::default());
+        engine.serve(&directory.path().join("engine.sock"));
+        let view = View::for_tests();
+        view.desired.send_modify(|desired| desired.complete = true);
+        let mut node = Node {
+            engine,
+            view,
+            directory,
+            reconciler: None,
+        };
+        for (id, fault) in running {
+            node.engine.script().set(id, "running", "start");
+            node.assign(id, Running, *fault);
+        }
+        node.reconciler = Some(tokio::spawn(run(node.setup())));
+        node
+    }
+
+    fn setup(&self) -> Setup {
+        let path = self.directory.path();
+        Setup {
+            engine: Engine::new(path.join("engine.sock")),
+            files: TaskFiles::new(&path.join("state"), &path.join("run")),
+            sockets: Sockets::default(),
+            gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
+            view: self.view.clone(),
+        }
+    }
+
+    fn assign(&self, id: &str, observed: TaskState, fault: Option<Fault>) {
+        let fault = fault.map(|fault| (id.to_string(), fault));
+        self.engine.script().faults.extend(fault);
+        let mut task = TaskItem {
+            id: id.to_string(),
+            desired_state: Running as i32,
+            observed_state: observed as i32,
+            ..TaskItem::default()
+        };
+        task.spec.container.image = format!("image@sha256:{}", "0".repeat(64));
+        self.change(|items| items.put(task));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Items)) {
+        self.view
+            .desired
+            .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
+    }
+
+    fn edit(&self, id: &str, edit: impl FnOnce(&mut TaskItem)) {
+        self.change(|items| edit(items.tasks.get_mut(id).unwrap()));
+    }
+
+    fn want(&self, id: &str, state: TaskState) {
+        self.edit(id, |task| task.desired_state = state as i32);
+    }
+
+    fn has_ended(&self) -> bool {
+        self.reconciler.as_ref().unwrap().is_finished()
+    }
+
+    async fn reaches(&self, id: &str, state: TaskState, within: Duration) -> TaskStatus {
+        let mut statuses = self.view.statuses.subscribe();
+        let reached = statuses.wait_for(|statuses| statuses.get(id).is_some_and(|s| s.state() == state));
+        let status = timeout(within, reached)
+            .await
+            .map(|statuses| statuses.unwrap()[id].clone());
+        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.view.statuses.borrow()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn containers_whose_inspection_hangs_delay_no_other_task() {
+    let stuck: Vec<String> = (0..10).map(|n| format!("stuck{n}")).collect();
+    let mut running: Vec<_> = stuck.iter().map(|id| (id.as_str(), Some(Fault::Hangs))).collect();
+    running.push(("victim", None));
+    let node = Node::start(&running);
+    node.assign("new", Assigned, None);
+    node.reaches("new", Running, AT_ONCE).await;
+    sleep(SOME_LISTS).await;
+    node.engine.script().set("victim", "exited", "die");
+    node.reaches("victim", Failed, AT_ONCE).await;
+    assert_eq!(node.view.problem(Part::Engine), None);
+    assert_eq!(
+        node.engine.count("GET /events"),
+        1,
+        "the Engine never counted as lost"
+    );
+    assert_eq!(node.engine.count(CREATE), 1);
+    assert!(
+        stuck
+            .iter()
+            .all(|id| !node.view.statuses.borrow().contains_key(id))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
+    let node = Node::start(&[]);
+    for n in 0..parallel_starts() {
+        node.assign(&format!("stuck{n}"), Assigned, Some(Fault::StartHangs));
+    }
+    node.reaches("stuck0", Starting, AT_ONCE).await;
+    sleep(AT_ONCE).await;
+    node.assign("new", Assigned, None);
+    node.reaches("new", Running, LONGEST_TURN + AT_ONCE).await;
+    sleep(Duration::from_secs(150)).await;
+    let status = node.reaches("stuck0", Starting, AT_ONCE).await;
+    assert!(
+        status.err.contains("no answer from the Docker Engine"),
+        "{status:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
+    let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
+    sleep(AT_ONCE).await;
+    assert!(node.view.statuses.borrow().is_empty());
+    // No event tells of this end.
+    node.engine.script().states.insert("damaged".into(), "exited");
+    let status = node.reaches("damaged", Failed, SOME_LISTS).await;
+    assert_eq!(status.err, "task: non-zero exit (137)");
+    node.change(|items| items.tasks.clear());
+    sleep(AT_ONCE).await;
+    assert!(node.engine.script().states.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_inspects_no_container_that_has_not_changed() {
+    let node = Node::start(&[("calm", None)]);
+    sleep(SOME_LISTS).await;
+    assert!(node.engine.count("GET /containers/json") > 2);
+    assert_eq!(node.engine.count("GET /containers/calm/json"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_happened_while_no_events_came_is_found() {
+    let node = Node::start(&[("ends", None), ("vanishes", None), ("stays", None)]);
+    sleep(Duration::from_secs(1)).await;
+    {
+        let mut script = node.engine.script();
+        script.followers.clear();
+        script.set("ends", "exited", "die");
+        script.states.remove("vanishes");
+    }
+    node.reaches("ends", Failed, AT_ONCE).await;
+    let status = node.reaches("vanishes", Failed, AT_ONCE).await;
+    assert!(status.err.starts_with("No such container"), "{status:?}");
+    assert!(!node.view.statuses.borrow().contains_key("stays"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
+    let node = Node::start(&[]);
+    node.assign("job", Assigned, Some(Fault::InspectFails));
+    node.reaches("job", Running, AT_ONCE).await;
+    sleep(SOME_LISTS).await;
+    assert_eq!(node.engine.count(CREATE), 1);
+    assert_eq!(node.engine.count("POST /containers/job/start"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_whose_network_is_gone_fails_and_says_so() {
+    let node = Node::start(&[]);
+    node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
+    let status = node.reaches("lost", Failed, AT_ONCE).await;
+    assert_eq!(status.err, "starting container failed: network n1 not found");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
+    let node = Node::start(&[]);
+    node.assign("late", Assigned, Some(Fault::AddressIsTaken));
+    sleep(SOME_LISTS).await;
+    let status = node.reaches("late", Starting, AT_ONCE).await;
+    assert_eq!(status.err, work::ADDRESS_TAKEN);
+    let starts = node.engine.count("POST /containers/late/start");
+    assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
+    node.engine.script().faults.clear();
+    assert_eq!(node.reaches("late", Running, SOME_LISTS).await.err, "");
+    assert_eq!(node.engine.count(CREATE), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() {
+    let node = Node::start(&[("stays", None)]);
+    sleep(SOME_LISTS).await;
+    node.engine.script().is_down = true;
+    node.engine.script().followers.clear();
+    sleep(AT_ONCE).await;
+    assert_eq!(
+        node.view.problem(Part::Engine),
+        None,
+        "the Engine may only restart"
+    );
+    node.assign("new", Assigned, None);
+    sleep(SOME_LISTS).await;
+    assert!(node.view.problem(Part::Engine).is_some());
+    node.engine.script().is_down = false;
+    node.reaches("new", Running, SOME_LISTS).await;
+    assert_eq!(node.view.problem(Part::Engine), None);
+    assert!(!node.view.statuses.borrow().contains_key("stays"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backoff_of_a_task_goes_with_the_task() {
+    let node = Node::start(&[]);
+    node.assign("stays", Assigned, None);
+    let mut reconciler = Reconciler::new(node.setup());
+    for id in ["stays", "gone"] {
+        reconciler.try_later(id.to_string(), "a reason");
+    }
+    reconciler.step();
+    assert_eq!(Vec::from_iter(reconciler.backoffs.into_keys()), ["stays"]);
+}

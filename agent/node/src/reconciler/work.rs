@@ -1,0 +1,679 @@
+//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or remove. Decides which errors
+//! reject the task ("No such image") and which are retried. Also decides when to pull an image again, and sets the default
+//! `--stop-grace-period`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_common::blocking::{blocking, in_place};
+use skep_docker::core::autostart::NOT_UP;
+use skep_docker::core::payloads::{self, PayloadError};
+use skep_docker::engine::create::{self, NodeContext, creation, values};
+use skep_docker::engine::pulls::Pulls;
+use skep_docker::engine::{Engine, EngineError, image, own_image};
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::{Placed, TaskFiles};
+use skep_host::causes::chain;
+use skep_model::desired::Desired;
+use skep_model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
+use skep_network::Network;
+use skep_network::io::nft;
+use skep_orchestrator::network::ports::is_dynamic;
+use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::template::spec::expand_spec;
+use skep_volume::identity::prepare::{Preparer, swap_in_the_way};
+use tokio::sync::Mutex;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::etc_files::{self, HostsError};
+use super::turns::Turns;
+use crate::common::View;
+use crate::core::condition::Part;
+use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
+use crate::io::{dynamic_ports, sockets};
+
+/// Swarm's default of `--stop-grace-period`.
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+/// How long a container waits for the data plane to follow. Then it starts anyway: the tables come later.
+const TABLES_DEADLINE: Duration = Duration::from_secs(3);
+
+/// Docker's word for an address that another container of the node has (moby daemon/libnetwork/ipamapi). The managers give out
+/// what a task had as soon as it has ended, and the Engine may still be taking its network down. (Of a port that is taken the
+/// system's words are `address already in use`.)
+pub(super) const ADDRESS_TAKEN: &str = "Address already in use";
+
+/// How often a container's sockets are looked at.
+const LISTEN_TICK: Duration = Duration::from_millis(20);
+const DRAIN_TICK: Duration = Duration::from_millis(40);
+
+/// What came of an action.
+#[derive(Debug)]
+pub enum Outcome {
+    /// Done, or someone was faster: look at the container (by id or name).
+    Look(String),
+    /// The task is over with this status.
+    Ended {
+        state: TaskState,
+        message: &'static str,
+        err: String,
+    },
+    /// The task listens, or will not soon.
+    Listens,
+    /// The task has no connection any more, or has had its time.
+    Drained,
+    /// The gateway's container is on these networks.
+    Connected(BTreeSet<String>),
+    /// The Engine or the network gave no answer: again after a while.
+    Again { reason: String },
+}
+
+pub struct Worker {
+    pub engine: Engine,
+    pub files: TaskFiles,
+    pub sockets: Sockets,
+    pub view: View,
+    pub turns: Turns,
+    pub pulls: Pulls,
+    pub volumes: Preparer,
+    /// Whether the Engine may have images of `skep test` or of the gateway.
+    pub own_images: Mutex<bool>,
+    pub gateway: GatewayFiles,
+    /// What the Engine is making or starting. Nothing that a node which leaves its swarm would not see may be left to it.
+    pub calls: TaskTracker,
+}
+
+impl Worker {
+    pub async fn perform(&self, action: Action, desired: &Desired) -> Outcome {
+        match action {
+            Action::Report { task_id, .. } => Outcome::Look(task_id),
+            Action::Create { task_id } => self.create(&task_id, desired).await,
+            Action::Start {
+                task_id,
+                container_id,
+            } => self.start(&task_id, container_id).await,
+            Action::Connect {
+                task_id,
+                container_id,
+            } => self.connect(&task_id, &container_id, desired).await,
+            Action::AwaitListening { task_id, pid } => self.await_listening(&task_id, pid).await,
+            Action::Drain { task_id, pid, left } => self.drain(&task_id, pid, left).await,
+            Action::Stop {
+                task_id,
+                container_id,
+            } => self.stop(&task_id, container_id, desired).await,
+            Action::Remove { container_id, .. } => self.remove(container_id).await,
+        }
+    }
+
+    async fn create(&self, task_id: &str, desired: &Desired) -> Outcome {
+        let Some(mut task) = desired.task(task_id).cloned() else {
+            return Outcome::Again {
+                reason: "the task is gone".into(),
+            };
+        };
+        if let Err(error) = create::check(&task, &self.own_context(desired)) {
+            return rejected(error.to_string());
+        }
+        if let Err(outcome) = self.fetch_image(&task).await {
+            return outcome;
+        }
+        // Docker copies the image's files into an empty volume when it creates the container.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
+        }
+        // A slow registry must not hold up tasks whose image is here.
+        let _turn = self.turns.to_create().await;
+        let _call = match self.call() {
+            Ok(call) => call,
+            Err(outcome) => return outcome,
+        };
+        let mut context = match self.context(&task, desired).await {
+            Ok(context) => context,
+            Err(outcome) => return outcome,
+        };
+        match self.write_payloads(&task, desired, &context).await {
+            Ok(files) => context.files = files,
+            Err(outcome) => return outcome,
+        }
+        let chosen = match dynamic_ports::choose(&mut task.ports) {
+            Ok(chosen) => chosen.map(|ports| (create::label::DYNAMIC_PORTS.to_string(), ports)),
+            Err(error) => return rejected(format!("choose a free host port: {error}")),
+        };
+        let mut creation = match creation(&task, &context) {
+            Ok(creation) => creation,
+            Err(error) => return rejected(error.to_string()),
+        };
+        creation.body.labels.get_or_insert_default().extend(chosen);
+        if own_image::is_own(&task.spec.container.image)
+            && let Err(error) = own_image::mount(&mut creation, &self.gateway)
+        {
+            return rejected(format!("find the program of this agent: {error}"));
+        }
+        let mounts = &task.spec.container.mounts;
+        if let Err(error) = self.engine.mark_data_elsewhere(mounts, &mut creation).await {
+            return refused(error, rejected);
+        }
+        match self.engine.create(creation).await {
+            Ok(id) => Outcome::Look(id),
+            Err(error) if error.status() == Some(409) => self.taken_name(&task, desired, error).await,
+            Err(error) => refused(error, rejected),
+        }
+    }
+
+    /// Makes sure that the task's volumes have the data that the managers expect.
+    async fn prepare_volumes(&self, task_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired
+            .task(task_id)
+            .filter(|task| !task.spec.container.mounts.is_empty())
+        else {
+            return Ok(());
+        };
+        let (context, name) = (self.own_context(&desired), task.name(&desired.node_id));
+        let spec = expand_spec(&task.spec.container, &values(task, &context, &name));
+        let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
+        tokio::select! {
+            biased;
+            prepared = self.volumes.prepare(&desired.items, task_id, &mounts) => {
+                prepared.map_err(|reason| Outcome::Again { reason })
+            }
+            () = self.unwanted(task_id) => Err(Outcome::Look(name)),
+        }
+    }
+
+    /// To be held while the Engine makes or starts a container. None begins once the reconciler ends.
+    fn call(&self) -> Result<TaskTrackerToken, Outcome> {
+        let call = self.calls.token();
+        if self.view.shutdown.is_cancelled() {
+            let reason = "the agent stops, or its node leaves the swarm".into();
+            return Err(Outcome::Again { reason });
+        }
+        Ok(call)
+    }
+
+    /// A pull that fails matters only where the image is missing. One for a task that is no longer wanted is given up.
+    async fn fetch_image(&self, task: &TaskItem) -> Result<(), Outcome> {
+        let spec = &task.spec.container;
+        let present = self
+            .engine
+            .has_image(&spec.image)
+            .await
+            .map_err(|e| refused(e, rejected))?;
+        if present && image::is_pinned(&spec.image) {
+            return Ok(());
+        }
+        if own_image::is_own(&spec.image) {
+            return self.make_own_image(&spec.image).await;
+        }
+        let auth = spec.registry_auth.as_deref();
+        let pulled = tokio::select! {
+            pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
+            () = self.unwanted(&task.id) => return Err(Outcome::Look(task.name(&self.node_id()))),
+        };
+        let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
+            Err(EngineError::Refused { message, .. }) if !present => message.clone(),
+            Err(EngineError::Deadline { seconds, .. }) if !present => {
+                format!("the pull made no progress for {seconds} s")
+            }
+            _ => return Ok(()),
+        };
+        let name = image::with_tag(&spec.image);
+        Err(rejected(format!("No such image: {name} ({reason})")))
+    }
+
+    fn node_id(&self) -> String {
+        self.view.desired.borrow().node_id.clone()
+    }
+
+    /// Until the task is to stop, or gone.
+    async fn unwanted(&self, task_id: &str) {
+        let leaving = |task: Option<&TaskItem>| task.is_none_or(|t| t.is_leaving());
+        let mut desired = self.view.desired.subscribe();
+        if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The container of an earlier, interrupted create is ours already.
+    async fn taken_name(&self, task: &TaskItem, desired: &Desired, error: EngineError) -> Outcome {
+        match self.engine.container(&task.name(&desired.node_id)).await {
+            Ok(Some(container)) if container.task_id == task.id => Outcome::Look(container.id),
+            Ok(_) => rejected(error.to_string()),
+            Err(second) => Outcome::Again {
+                reason: chain(&second),
+            },
+        }
+    }
+
+    /// What the node adds to every task.
+    fn own_context(&self, desired: &Desired) -> NodeContext {
+        let description = self.view.description.borrow().clone().unwrap_or_default();
+        let platform = description.platform.unwrap_or_default();
+        NodeContext {
+            node_id: desired.node_id.clone(),
+            os: platform.os,
+            architecture: platform.architecture,
+            api_minor: self.engine.api_minor(),
+            sockets: self.sockets.clone(),
+            ..NodeContext::default()
+        }
+    }
+
+    async fn context(&self, task: &TaskItem, desired: &Desired) -> Result<NodeContext, Outcome> {
+        let mut context = self.own_context(desired);
+        if task.networks.is_empty() || !self.view.has_data_plane {
+            // The Engine's own bridge, as in Swarm.
+            return Ok(context);
+        }
+        if let Some(text) = clash(task, desired) {
+            return Err(rejected(text));
+        }
+        let own = task.networks.iter().map(|n| predefined_name(&n.network_id));
+        if let Some(own) = own.collect::<Option<Vec<_>>>() {
+            context.networks = own.into_iter().map(|name| (name.to_string(), None)).collect();
+            return Ok(context);
+        }
+        let Some(network) = self.view.network() else {
+            return Err(self.no_network());
+        };
+        tokio::select! {
+            () = follow_tables(&network, desired.index) => {}
+            () = self.view.shutdown.cancelled() => {}
+        }
+        for attachment in &task.networks {
+            if let Some(name) = predefined_name(&attachment.network_id) {
+                context.networks.push((name.to_string(), None));
+                continue;
+            }
+            let engine_id = self.twin(&network, attachment, desired).await?;
+            context.networks.push((engine_id, Some(attachment.clone())));
+        }
+        if task.networks.iter().all(|network| network.addresses.is_empty()) {
+            // The node's DNS is reached through overlays.
+            return Ok(context);
+        }
+        let directory = self.files.directory(&task.id);
+        let files = in_place(|| etc_files::create(&directory, task, &desired.items, self.engine.remap()));
+        context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
+        Ok(context)
+    }
+
+    /// The Engine's id of one of the task's networks.
+    async fn twin(
+        &self,
+        network: &Network,
+        attachment: &NetworkAttachment,
+        desired: &Desired,
+    ) -> Result<String, Outcome> {
+        let Some(item) = desired.items.networks.get(&attachment.network_id) else {
+            return Err(rejected(format!("network {} not found", attachment.network_id)));
+        };
+        match network.ensure_twin(item).await {
+            Ok(id) => Ok(id),
+            Err(error) if error.will_pass() => Err(Outcome::Again {
+                reason: chain(&error),
+            }),
+            Err(error) => Err(self.no_twin(chain(&error)).await),
+        }
+    }
+
+    /// A network that comes up is waited for. While it fails, the task is better off on another node.
+    fn no_network(&self) -> Outcome {
+        match self.view.problem(Part::NetworkStart) {
+            None => Outcome::Again {
+                reason: format!("{NOT_UP} yet"),
+            },
+            Some(error) => rejected(format!("{NOT_UP}: {error}")),
+        }
+    }
+
+    /// Secrets and configs, where the container can read them.
+    async fn write_payloads(
+        &self,
+        task: &TaskItem,
+        desired: &Desired,
+        context: &NodeContext,
+    ) -> Result<Vec<Placed>, Outcome> {
+        let name = task.name(&context.node_id);
+        let written = match payloads::files(task, desired, &values(task, context, &name)) {
+            Ok(written) => written,
+            Err(PayloadError::Missing { .. }) if !desired.complete => {
+                return Err(Outcome::Again {
+                    reason: "only managers know the task's secrets and configs, and none is heard yet".into(),
+                });
+            }
+            Err(error) => return Err(rejected(error.to_string())),
+        };
+        let (files, task_id, remap) = (self.files.clone(), task.id.clone(), self.engine.remap());
+        let placed = blocking(move || files.write(&task_id, &written, remap)).await;
+        placed.map_err(|error| rejected(chain(&error)))
+    }
+
+    /// Whether the Engine is away (again later) or refuses the network (the task's error).
+    async fn no_twin(&self, text: String) -> Outcome {
+        match self.engine.negotiate().await {
+            Ok(()) => rejected(text),
+            Err(error) => again(&error),
+        }
+    }
+
+    async fn start(&self, task_id: &str, container_id: String) -> Outcome {
+        if tokio::time::timeout(TABLES_DEADLINE, self.await_allow_list(task_id))
+            .await
+            .is_err()
+        {
+            let reason = "the allow list of the task's host ports is not in force yet".into();
+            return Outcome::Again { reason };
+        }
+        // A new volume exists only now, and an old one may have changed since the container was created.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
+        }
+        let turn = self.turns.to_start().await;
+        let swap = swap_in_the_way(&self.view.desired.borrow().items, task_id);
+        if let Some(reason) = swap {
+            return Outcome::Again { reason };
+        }
+        let call = match self.call() {
+            Ok(call) => call,
+            Err(outcome) => return outcome,
+        };
+        if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
+            return outcome;
+        }
+        let started = self.engine.start(&container_id).await;
+        drop((turn, call));
+        match started {
+            Ok(()) => {
+                self.untrack(task_id, &container_id).await;
+                Outcome::Look(container_id)
+            }
+            // The Engine also answers 404 if one of the container's networks is gone.
+            Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
+                Outcome::Look(container_id)
+            }
+            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_TAKEN) => {
+                Outcome::Again { reason: message }
+            }
+            Err(error) => refused(error, |text| Outcome::Ended {
+                state: TaskState::Failed,
+                message: "starting",
+                err: format!("starting container failed: {text}"),
+            }),
+        }
+    }
+
+    /// Waits until the data plane enforces the task's allow list. It learns the numbers of dynamic ports from the managers.
+    async fn await_allow_list(&self, task_id: &str) {
+        let has_list = self
+            .view
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(|task| !task.allowed.is_empty());
+        if !has_list {
+            return;
+        }
+        let has_numbers = |task: &TaskItem| !task.ports.iter().any(is_dynamic);
+        let known = self.view.until(&self.view.desired, |desired| {
+            desired.task(task_id).is_none_or(has_numbers)
+        });
+        if let (Some(desired), Some(network)) = (known.await, self.view.network()) {
+            self.view
+                .shutdown
+                .run_until_cancelled(network.applied().wait_for(|&at| at >= desired.index))
+                .await;
+        }
+    }
+
+    async fn finish_etc_files(&self, task_id: &str, container_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired.task(task_id).filter(|_| self.view.has_data_plane) else {
+            return Ok(());
+        };
+        let directory = self.files.directory(task_id);
+        if let Some(network) = self.view.network() {
+            etc_files::use_loopback_when_ready(&network, &directory, task);
+        }
+        let filled =
+            etc_files::fill_hosts(&self.engine, &directory, task, &desired.items, container_id).await;
+        filled.map_err(|error| match error {
+            HostsError::Engine(error) if error.status() == Some(404) => {
+                Outcome::Look(container_id.to_string())
+            }
+            HostsError::Engine(error) => again(&error),
+            error => rejected(chain(&error)),
+        })
+    }
+
+    async fn is_gone(&self, container_id: &str) -> bool {
+        matches!(self.engine.container(container_id).await, Ok(None))
+    }
+
+    /// Has the gateway's container on the networks that its task has now. One that fails keeps it from no other.
+    async fn connect(&self, task_id: &str, container_id: &str, desired: &Desired) -> Outcome {
+        let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
+            return Outcome::Look(container_id.to_string());
+        };
+        follow_tables(&network, desired.index).await;
+        let (mut wanted, mut failed) = (Vec::new(), Vec::new());
+        for attachment in &task.networks {
+            match self.twin(&network, attachment, desired).await {
+                Ok(id) => wanted.push((id, attachment)),
+                Err(Outcome::Again { reason } | Outcome::Ended { err: reason, .. }) => failed.push(reason),
+                Err(other) => return other,
+            }
+        }
+        match self.engine.connect(container_id, &wanted).await {
+            Ok(()) if failed.is_empty() => Outcome::Connected(task.network_ids()),
+            Ok(()) => Outcome::Again {
+                reason: failed.join("; "),
+            },
+            Err(error) if error.status() == Some(404) => Outcome::Look(container_id.to_string()),
+            Err(error) => again(&error),
+        }
+    }
+
+    /// Has the kernel not follow the task's connections. Without that the task is slower, no more.
+    async fn untrack(&self, task_id: &str, container_id: &str) {
+        if !self.view.desired.borrow().task(task_id).is_some_and(is_untracked) {
+            return;
+        }
+        let failed = match self.engine.sandbox(container_id).await {
+            Ok(Some(sandbox)) => nft::untrack(&sandbox).await.err().map(|error| chain(&error)),
+            // It has ended already.
+            Ok(None) => None,
+            Err(error) => Some(chain(&error)),
+        };
+        if let Some(error) = failed {
+            tracing::info!(task = %task_id, error, "its connections are tracked");
+        }
+    }
+
+    async fn await_listening(&self, task_id: &str, pid: i64) -> Outcome {
+        let task = self.view.desired.borrow().task(task_id).cloned();
+        let published = task.iter().flat_map(|t| &t.ports);
+        let ports: Vec<u16> = published
+            .filter(|p| p.protocol() == Protocol::Tcp)
+            .filter_map(|p| u16::try_from(p.target_port).ok())
+            .collect();
+        let shared = task.as_ref().is_some_and(shares_sockets);
+        let listens = async {
+            if shared {
+                return std::future::pending().await;
+            }
+            let mut tick = tokio::time::interval(LISTEN_TICK);
+            loop {
+                tick.tick().await;
+                // Without its process there is nothing to wait for: look at what became of it.
+                let Ok(sockets) = sockets::of_process(pid).await else {
+                    return;
+                };
+                let all = ports.iter().all(|p| sockets.listening.contains(p));
+                if all && !sockets.listening.is_empty() {
+                    return;
+                }
+            }
+        };
+        let deadline = Duration::from_millis(LISTEN_DEADLINE_MS);
+        tokio::select! {
+            () = listens => {}
+            () = tokio::time::sleep(deadline) => tracing::info!(task = %task_id, "does not listen yet"),
+            () = self.unwanted(task_id) => {}
+        }
+        Outcome::Listens
+    }
+
+    /// The container's own sockets show every connection to it, whichever node and whichever way it came from: through a
+    /// published port, a VIP or the task's own address. The flow tables would not: a VIP's flow is known to the client's node
+    /// alone. The first look waits a tick for what was under way when the last node took the task out of its tables.
+    async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
+        let is_dropped = || {
+            let desired = self.view.desired.borrow();
+            let task = desired.task(task_id);
+            task.is_none_or(|t| t.drain == 0 || shares_sockets(t))
+        };
+        let drained = async {
+            loop {
+                tokio::time::sleep(DRAIN_TICK).await;
+                match sockets::of_process(pid).await {
+                    Ok(sockets) if sockets.served > 0 && !is_dropped() => {}
+                    // Without its process nothing is left to wait for.
+                    Ok(_) | Err(_) => return,
+                }
+            }
+        };
+        if tokio::time::timeout(Duration::from_millis(left), drained)
+            .await
+            .is_err()
+        {
+            tracing::info!(task = %task_id, "stops with connections left");
+        }
+        Outcome::Drained
+    }
+
+    async fn stop(&self, task_id: &str, container_id: String, desired: &Desired) -> Outcome {
+        let grace = desired
+            .task(task_id)
+            .and_then(|t| t.spec.container.stop_grace_period);
+        let grace = grace
+            .and_then(|n| u64::try_from(n).ok())
+            .map_or(DEFAULT_GRACE, Duration::from_nanos);
+        match self.engine.stop(&container_id, grace).await {
+            Ok(()) => Outcome::Look(container_id),
+            Err(error) => Outcome::Again {
+                reason: chain(&error),
+            },
+        }
+    }
+
+    /// One at a time: a second one would take the name away from the first, which nobody would then remove.
+    async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
+        let mut may_be_there = self.own_images.lock().await;
+        *may_be_there = true;
+        let is_there = self.engine.has_image(name).await;
+        match is_there.map_err(|e| refused(e, rejected))? {
+            true => Ok(()),
+            false => self
+                .engine
+                .make_own_image(name)
+                .await
+                .map_err(|e| refused(e, rejected)),
+        }
+    }
+
+    /// They go with the last container that uses them.
+    async fn remove_own_images(&self) {
+        let mut may_be_there = self.own_images.lock().await;
+        if !*may_be_there {
+            return;
+        }
+        let desired = self.view.desired.borrow().clone();
+        let is_wanted = |name: &str| {
+            let mut tasks = desired.items.tasks.values();
+            tasks.any(|task| task.spec.container.image == name && !task.is_leaving())
+        };
+        match self.engine.remove_own_images(is_wanted).await {
+            Ok(are_gone) => *may_be_there = !are_gone,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "remove the images of skep test and the gateway")
+            }
+        }
+    }
+
+    async fn remove(&self, container_id: String) -> Outcome {
+        match self.engine.remove(&container_id).await {
+            Ok(()) => {
+                self.remove_own_images().await;
+                Outcome::Look(container_id)
+            }
+            Err(error) => Outcome::Again {
+                reason: chain(&error),
+            },
+        }
+    }
+}
+
+/// Why no container can have the task's networks at once.
+fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
+    if shares_sockets(task) && task.networks.len() > 1 {
+        return Some(String::from(
+            "a container on network host can have no other network: publish its ports with mode=host",
+        ));
+    }
+    let is_ingress = |n: &NetworkAttachment| {
+        desired
+            .items
+            .networks
+            .get(&n.network_id)
+            .is_some_and(|n| n.ingress)
+    };
+    // Its answers would leave by the other network's gateway.
+    (task.has_node_local_network() && task.networks.iter().any(is_ingress)).then(|| {
+        String::from(
+            "a container on a network of the node's own cannot be reached through the routing mesh: publish its ports with mode=host",
+        )
+    })
+}
+
+/// Whether the task is on the node's own network: what is open there says nothing of it.
+fn shares_sockets(task: &TaskItem) -> bool {
+    let mut networks = task.networks.iter();
+    networks.any(|n| predefined_name(&n.network_id) == Some("host"))
+}
+
+/// Whether nothing in the container can need the kernel to follow its connections: it is on overlays alone, and may have no
+/// firewall of its own.
+fn is_untracked(task: &TaskItem) -> bool {
+    !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
+}
+
+fn rejected(err: String) -> Outcome {
+    Outcome::Ended {
+        state: TaskState::Rejected,
+        message: "preparing",
+        err,
+    }
+}
+
+fn again(error: &EngineError) -> Outcome {
+    Outcome::Again { reason: chain(error) }
+}
+
+/// The Engine's refusal ends the task; its silence does not.
+fn refused(error: EngineError, end: impl Fn(String) -> Outcome) -> Outcome {
+    match error {
+        EngineError::Refused { message, .. } => end(message),
+        error => again(&error),
+    }
+}
+
+/// Waits until the driver and the tables know the task.
+async fn follow_tables(network: &Network, index: u64) {
+    let mut applied = network.applied();
+    let followed = applied.wait_for(|&at| at >= index);
+    if tokio::time::timeout(TABLES_DEADLINE, followed).await.is_err() {
+        tracing::warn!(index, "the data plane has not followed yet");
+    }
+}

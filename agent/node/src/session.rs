@@ -1,0 +1,230 @@
+//! The node's connection to a manager. Receives assignments, and sends the node's greeting (`core/condition.rs`) and the states of its
+//! tasks (`core/reports.rs`). Sets how soon a report is sent again.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use skep_api::Visit;
+use skep_common::blocking::in_place;
+use skep_host::causes::chain;
+use skep_manager::{Hello, NodeMessage, SessionConfig, SessionEvent, SessionHandle};
+use skep_model::desired::Desired;
+use tokio::sync::mpsc;
+use tokio::time::{interval, sleep, timeout};
+
+use crate::common::{Link, View};
+use crate::core::reports::Reported;
+use crate::io::seen::SeenFile;
+use crate::logs::Logs;
+use crate::storage::Storage;
+use crate::visits;
+
+#[cfg(test)]
+mod tests;
+
+/// A report that the managers' set does not show after this time is sent again.
+const RESEND: Duration = Duration::from_secs(5);
+/// A client that takes no message for this long is replaced: neither side may wait for the other for ever.
+const SEND: Duration = Duration::from_secs(10);
+/// The pause before a new client is started.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// What a session works with.
+pub struct Setup {
+    pub view: View,
+    pub state_dir: PathBuf,
+    /// The newest level of the swarm that this agent knows.
+    pub newest_level: u32,
+    pub logs: Logs,
+    /// Takes connections from managers to this node's API.
+    pub visits: mpsc::Sender<Visit>,
+}
+
+struct Session {
+    view: View,
+    storage: Storage,
+    seen: SeenFile,
+    logs: Logs,
+    visits: mpsc::Sender<Visit>,
+    /// The last greeting that the client was given.
+    hello: Hello,
+    connected: bool,
+    reported: Reported,
+    acknowledged: u64,
+}
+
+/// Runs until it is dropped. `connect` starts a client, which finds the leader and reconnects by itself.
+pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle) {
+    let view = setup.view;
+    let seen = SeenFile::new(&setup.state_dir, view.writes.clone());
+    let mut session = Session {
+        storage: Storage::new(&setup.state_dir, view.clone()),
+        hello: Hello {
+            address: view.address.clone(),
+            data_path_address: view.data_path_address.clone(),
+            newest_level: setup.newest_level,
+            seen: in_place(|| seen.load()),
+            ..Hello::default()
+        },
+        view,
+        seen,
+        logs: setup.logs,
+        visits: setup.visits,
+        connected: false,
+        reported: Reported::default(),
+        acknowledged: 0,
+    };
+    loop {
+        // The first greeting already says whether this node can take tasks.
+        session.storage.look().await;
+        session.hello = session.current_hello();
+        let client = connect(SessionConfig {
+            credentials: session.view.credentials.clone(),
+            hello: session.hello.clone(),
+        });
+        let reason = session.serve(client).await;
+        tracing::warn!(%reason, "the session starts anew");
+        session.lost(reason);
+        sleep(PAUSE).await;
+    }
+}
+
+impl Session {
+    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments do not fit this node's set.
+    async fn serve(&mut self, mut client: SessionHandle) -> String {
+        let (mut condition, mut description) =
+            (self.view.condition.subscribe(), self.view.description.subscribe());
+        let (mut statuses, mut applied) = (self.view.statuses.subscribe(), self.view.applied.subscribe());
+        let mut resend = interval(RESEND);
+        loop {
+            let told = tokio::select! {
+                event = client.events.recv() => match event {
+                    Some(event) => self.hear(event, &client).await,
+                    None => Err("the session client ended".to_string()),
+                },
+                Ok(()) = condition.changed() => self.greet(&client).await,
+                Ok(()) = description.changed() => self.greet(&client).await,
+                Ok(()) = statuses.changed() => self.report(&client).await,
+                Ok(()) = applied.changed() => self.acknowledge(&client).await,
+                _ = resend.tick() => {
+                    self.storage.look().await;
+                    self.reported.forget_unconfirmed(&self.view.desired.borrow().items);
+                    self.report(&client).await
+                }
+            };
+            if let Err(reason) = told {
+                return reason;
+            }
+        }
+    }
+
+    async fn hear(&mut self, event: SessionEvent, client: &SessionHandle) -> Result<(), String> {
+        match event {
+            SessionEvent::Connected { manager } => {
+                tracing::info!(%manager, "in session");
+                self.connected = true;
+                self.reported = Reported::default();
+                self.acknowledged = 0;
+                self.view.link.send_replace(Link {
+                    manager: Some(manager),
+                    last_error: String::new(),
+                });
+                self.greet(client).await?;
+                self.report(client).await?;
+                self.acknowledge(client).await?;
+            }
+            SessionEvent::Assignments(message) => {
+                let folded = self.view.desired.borrow().folded(&message);
+                self.take(folded.map_err(|error| error.to_string())?).await;
+                self.report(client).await?;
+            }
+            SessionEvent::Seen(seen) => {
+                if let Err(error) = self.seen.keep(&seen).await {
+                    tracing::warn!(error = %chain(&error), "write down how far the swarm is");
+                }
+            }
+            SessionEvent::Log(order) => self.logs.send(order),
+            SessionEvent::Visit(order) => visits::open(&self.view, &self.visits, order),
+            SessionEvent::Disconnected { reason } => self.lost(reason),
+        }
+        Ok(())
+    }
+
+    /// Writes the ledger first, so that a crash forgets nothing that the node has acted on.
+    async fn take(&mut self, desired: Desired) {
+        self.storage.store(&desired).await;
+        if let Some(mut managers) = desired.managers() {
+            // The swarm may still know this node's own manager by an address that is gone.
+            let own = &self.view.advertise;
+            if self.view.manager().is_some() && !managers.addresses.contains(own) {
+                managers.addresses.push(own.clone());
+            }
+            self.view.managers.send_replace(managers);
+        }
+        tracing::debug!(index = desired.index, items = desired.items.len(), "assignments");
+        self.view.desired.send_replace(desired);
+    }
+
+    fn lost(&mut self, reason: String) {
+        self.connected = false;
+        tracing::warn!(%reason, "no session");
+        self.view.link.send_replace(Link {
+            manager: None,
+            last_error: reason,
+        });
+        // The next session begins with a COMPLETE set; until then nothing is deleted.
+        self.view.desired.send_if_modified(|desired| {
+            desired.complete = false;
+            // Nobody has to act on this.
+            false
+        });
+    }
+
+    fn current_hello(&self) -> Hello {
+        let engine = self.view.description.borrow().clone();
+        self.view.condition.borrow().hello(&self.hello, engine)
+    }
+
+    /// Greets again if the node has something new to say of itself.
+    async fn greet(&mut self, client: &SessionHandle) -> Result<(), String> {
+        let hello = self.current_hello();
+        if !self.connected || hello == self.hello {
+            return Ok(());
+        }
+        self.hello = hello.clone();
+        send(client, NodeMessage::Hello(hello)).await
+    }
+
+    /// Reports the tasks of which the managers know less than this node.
+    async fn report(&mut self, client: &SessionHandle) -> Result<(), String> {
+        if !self.connected {
+            return Ok(());
+        }
+        let statuses = self.view.statuses.borrow().clone();
+        let reports = self
+            .reported
+            .take_due(&self.view.desired.borrow().items, &statuses);
+        if reports.is_empty() {
+            return Ok(());
+        }
+        send(client, NodeMessage::Report(reports)).await
+    }
+
+    /// Tells the managers which items this node's tables follow. The managers release a stopping task only after that.
+    async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
+        let applied = *self.view.applied.borrow();
+        if !self.connected || applied <= self.acknowledged {
+            return Ok(());
+        }
+        self.acknowledged = applied;
+        send(client, NodeMessage::Applied(applied)).await
+    }
+}
+
+async fn send(client: &SessionHandle, message: NodeMessage) -> Result<(), String> {
+    match timeout(SEND, client.sender.send(message)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err("the session client ended".to_string()),
+        Err(_) => Err("the session client does not take messages".to_string()),
+    }
+}

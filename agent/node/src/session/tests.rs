@@ -1,0 +1,364 @@
+//! Tests the session's loop against a scripted manager, with a paused clock. The assignments are stored in a real file.
+
+use std::sync::Arc;
+
+use skep_model::TaskState::{self, Running, Starting};
+use skep_model::{
+    Assignments, AssignmentsKind, Items, NodeDescription, Seen, SwarmItem, TaskItem, TaskStatus,
+};
+use tempfile::TempDir;
+use tokio::task::{spawn_blocking, yield_now};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::*;
+use crate::core::condition::Part;
+use crate::io::ledger::Ledger;
+
+/// The paused clock moves on only when every task waits and no write is under way.
+async fn settle() {
+    sleep(Duration::from_millis(1)).await;
+}
+
+/// A node whose session is under test.
+struct Node {
+    view: View,
+    clients: mpsc::UnboundedReceiver<Client>,
+    directory: TempDir,
+    _session: AbortOnDropHandle<()>,
+}
+
+/// The manager's end of a client that the session has started.
+struct Client {
+    first: Hello,
+    events: mpsc::Sender<SessionEvent>,
+    messages: mpsc::Receiver<NodeMessage>,
+}
+
+/// How many messages a scripted client holds before it blocks the session.
+const QUEUE: usize = 4;
+
+impl Node {
+    /// Starts the session once the test awaits something.
+    fn new() -> Node {
+        let (view, directory) = (View::for_tests(), tempfile::tempdir().unwrap());
+        let (started, clients) = mpsc::unbounded_channel();
+        let connect = move |config: SessionConfig| {
+            let ((events, heard), (sender, messages)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+            let first = config.hello;
+            started
+                .send(Client {
+                    first,
+                    events,
+                    messages,
+                })
+                .unwrap();
+            SessionHandle {
+                events: heard,
+                sender,
+            }
+        };
+        let setup = Setup {
+            view: view.clone(),
+            state_dir: directory.path().to_path_buf(),
+            newest_level: 3,
+            logs: Logs::new(PathBuf::new(), view.clone()),
+            visits: mpsc::channel(1).0,
+        };
+        Node {
+            view,
+            clients,
+            directory,
+            _session: AbortOnDropHandle::new(tokio::spawn(run(setup, connect))),
+        }
+    }
+
+    async fn next_client(&mut self) -> Client {
+        let client = timeout(Duration::from_secs(60), self.clients.recv()).await;
+        client.expect("the session starts no client").unwrap()
+    }
+
+    /// A node in session that has the task `t1`, which the managers know to be `Starting`.
+    async fn with_task() -> (Node, Client) {
+        let mut node = Node::new();
+        let client = node.next_client().await;
+        client.connect().await;
+        client.say(complete(1, &task(Starting))).await;
+        (node, client)
+    }
+
+    fn observe(&self, state: TaskState, unhealthy: bool) {
+        let status = TaskStatus {
+            state: state as i32,
+            unhealthy,
+            ..TaskStatus::default()
+        };
+        self.view
+            .statuses
+            .send_replace(Arc::new([("t1".to_string(), status)].into()));
+    }
+
+    fn set_problem(&self, part: Part, text: &str) {
+        self.view.set_problem(part, Some(text.to_string()));
+    }
+
+    fn index(&self) -> u64 {
+        self.view.desired.borrow().index
+    }
+}
+
+impl Client {
+    async fn say(&self, event: SessionEvent) {
+        self.events.send(event).await.unwrap();
+        settle().await;
+    }
+
+    async fn connect(&self) {
+        let manager = "m1:2377".to_string();
+        self.say(SessionEvent::Connected { manager }).await;
+    }
+
+    async fn disconnect(&self) {
+        let reason = "gone".to_string();
+        self.say(SessionEvent::Disconnected { reason }).await;
+    }
+
+    /// What the node has sent since the last call, one line for each message.
+    async fn heard(&mut self) -> Vec<String> {
+        settle().await;
+        let line = |message| match message {
+            NodeMessage::Hello(hello) if hello.is_unable => format!("unable: {}", hello.message),
+            NodeMessage::Hello(hello) => format!("able: {}", hello.message),
+            NodeMessage::Applied(index) => format!("applied {index}"),
+            NodeMessage::Report(reports) => {
+                let status = &reports[0].status;
+                let health = if status.unhealthy { ", unhealthy" } else { "" };
+                format!("{:?}{health}", status.state())
+            }
+        };
+        std::iter::from_fn(|| self.messages.try_recv().ok())
+            .map(line)
+            .collect()
+    }
+}
+
+const NOTHING: [&str; 0] = [];
+
+fn task(observed: TaskState) -> Items {
+    Items::of(TaskItem {
+        id: "t1".into(),
+        observed_state: observed as i32,
+        ..TaskItem::default()
+    })
+}
+
+fn complete(index: u64, items: &Items) -> SessionEvent {
+    SessionEvent::Assignments(Assignments {
+        kind: AssignmentsKind::Complete as i32,
+        applies_to: 0,
+        results_in: index,
+        changes: Items::default().changes_to(items),
+        ..Assignments::default()
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_greeting_says_whether_the_node_can_take_tasks() {
+    let mut node = Node::new();
+    std::fs::remove_dir(node.directory.path()).unwrap();
+    let mut client = node.next_client().await;
+    assert!(client.first.is_unable && client.first.message.contains("cannot be used"));
+    assert_eq!(client.first.newest_level, 3);
+    client.connect().await;
+    assert_eq!(client.heard().await, NOTHING);
+    std::fs::create_dir(node.directory.path()).unwrap();
+    sleep(RESEND).await;
+    assert_eq!(client.heard().await, ["able: "]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_greets_when_a_problem_comes_and_when_it_goes() {
+    let (node, mut client) = Node::with_task().await;
+    node.set_problem(Part::Metrics, "port taken");
+    assert_eq!(client.heard().await, ["able: port taken"]);
+    node.set_problem(Part::Engine, "no Engine");
+    assert_eq!(client.heard().await, ["unable: no Engine; port taken"]);
+    node.set_problem(Part::Engine, "no Engine");
+    assert_eq!(client.heard().await, NOTHING);
+    node.view.set_problem(Part::Engine, None);
+    assert_eq!(client.heard().await, ["able: port taken"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_greets_when_a_fact_changes() {
+    let (node, mut client) = Node::with_task().await;
+    node.view
+        .description
+        .send_replace(Some(NodeDescription::default()));
+    assert_eq!(client.heard().await, ["able: "]);
+    node.view.note(|condition| condition.mtu = 1450);
+    settle().await;
+    let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
+        panic!("no greeting");
+    };
+    assert_eq!((hello.description.unwrap().mtu, hello.newest_level), (1450, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
+    let (node, mut client) = Node::with_task().await;
+    client.disconnect().await;
+    assert_eq!(node.view.link.borrow().last_error, "gone");
+    assert!(!node.view.desired.borrow().complete);
+    node.set_problem(Part::Engine, "no Engine");
+    node.observe(Running, false);
+    node.view.applied.send_replace(1);
+    assert_eq!(client.heard().await, NOTHING);
+    client.connect().await;
+    assert_eq!(
+        client.heard().await,
+        ["unable: no Engine", "Running", "applied 1"]
+    );
+    assert_eq!(node.view.link.borrow().manager.as_deref(), Some("m1:2377"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_session_repeats_what_the_old_session_may_have_lost() {
+    let (node, mut client) = Node::with_task().await;
+    node.view.applied.send_replace(1);
+    assert_eq!(client.heard().await, ["applied 1"]);
+    node.observe(Running, false);
+    assert_eq!(client.heard().await, ["Running"]);
+    client.disconnect().await;
+    client.connect().await;
+    assert_eq!(client.heard().await, ["Running", "applied 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_is_sent_again_until_the_managers_show_it() {
+    let (node, mut client) = Node::with_task().await;
+    node.observe(Running, false);
+    assert_eq!(client.heard().await, ["Running"]);
+    sleep(RESEND).await;
+    assert_eq!(client.heard().await, ["Running"]);
+    client.say(complete(2, &task(Running))).await;
+    sleep(3 * RESEND).await;
+    assert_eq!(client.heard().await, NOTHING);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_task_that_becomes_unhealthy_is_reported() {
+    let (node, mut client) = Node::with_task().await;
+    client.say(complete(2, &task(Running))).await;
+    node.observe(Running, false);
+    assert_eq!(client.heard().await, NOTHING);
+    node.observe(Running, true);
+    assert_eq!(client.heard().await, ["Running, unhealthy"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_takes_nothing_is_replaced() {
+    let (mut node, _stuck) = Node::with_task().await;
+    for number in 0..=QUEUE {
+        node.set_problem(Part::Metrics, &number.to_string());
+        settle().await;
+    }
+    assert!(node.clients.is_empty());
+    assert_eq!(node.next_client().await.first.message, QUEUE.to_string());
+    assert!(
+        node.view
+            .link
+            .borrow()
+            .last_error
+            .contains("does not take messages")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_ends_is_replaced() {
+    let (mut node, client) = Node::with_task().await;
+    drop(client);
+    node.next_client().await;
+    assert_eq!(node.view.link.borrow().manager, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
+    let (mut node, client) = Node::with_task().await;
+    let gap = Assignments {
+        kind: AssignmentsKind::Incremental as i32,
+        applies_to: 7,
+        results_in: 8,
+        changes: task(Starting).changes_to(&Items::default()),
+        ..Assignments::default()
+    };
+    client.say(SessionEvent::Assignments(gap)).await;
+    node.next_client().await;
+    let desired = node.view.desired.borrow();
+    assert!(desired.task("t1").is_some() && desired.index == 1 && !desired.complete);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
+    let (node, client) = Node::with_task().await;
+    let swarm = SwarmItem {
+        managers: vec!["m2:2377".into()],
+        ..SwarmItem::default()
+    };
+    client.say(complete(2, &Items::of(swarm))).await;
+    assert_eq!(node.view.credentials.managers.borrow().addresses, ["m2:2377"]);
+    let seen = Seen {
+        index: 9,
+        seal: vec![1],
+    };
+    client.say(SessionEvent::Seen(seen.clone())).await;
+    let file = SeenFile::new(node.directory.path(), node.view.writes.clone());
+    assert_eq!(file.load(), Some(seen));
+}
+
+/// Runs `test` while the disk hangs and assignments with index 2 wait for their write. Dropping the sender frees the disk.
+fn with_hanging_disk(test: impl AsyncFnOnce(Node, Client, std::sync::mpsc::Sender<()>)) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1);
+    runtime.build().unwrap().block_on(async {
+        let (node, client) = Node::with_task().await;
+        // The only blocking thread stands for the disk.
+        let (free, hanging) = std::sync::mpsc::channel();
+        spawn_blocking(move || hanging.recv());
+        client.events.send(complete(2, &task(Running))).await.unwrap();
+        let_others_run().await;
+        test(node, client, free).await;
+    });
+}
+
+/// Takes the place of [`settle`] while the disk hangs, because the paused clock then stands still.
+async fn let_others_run() {
+    for _ in 0..100 {
+        yield_now().await;
+    }
+}
+
+#[test]
+fn assignments_are_in_the_ledger_before_the_node_acts_on_them() {
+    with_hanging_disk(async |node, _client, free| {
+        assert_eq!(node.index(), 1);
+        drop(free);
+        settle().await;
+        assert_eq!(node.index(), 2);
+        assert_eq!(Ledger::new(node.directory.path()).load("n1").index, 2);
+    });
+}
+
+#[test]
+fn a_node_whose_disk_hangs_follows_its_managers_in_the_end_and_says_so() {
+    with_hanging_disk(async |node, mut client, _free| {
+        for _ in 0..60 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            let_others_run().await;
+        }
+        assert_eq!(node.index(), 2);
+        let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
+            panic!("no greeting");
+        };
+        assert!(hello.is_unable && hello.message.contains("does not answer"));
+    });
+}

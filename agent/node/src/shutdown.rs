@@ -1,0 +1,55 @@
+//! `skep shutdown`: runs when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops each
+//! container with its own stop signal and grace period. This file sets
+//! how long the node waits for the other nodes.
+//!
+//! With `live-restore`, containers keep running when Docker stops. Without this command, systemd would end the containers only after
+//! the network is gone. systemd would also ignore their configured stop signals, and would wait 90 s for containers that do not react.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use hyper::Method;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_client::tell;
+use skep_docker::engine::Engine;
+use skep_docker::socket::live_restore;
+use skep_docker::socket::switch::{SETTINGS, reload};
+use skep_host::docker_socket::of_engine;
+use skep_host::io::systemd;
+use skep_host::say_error;
+
+/// Until no node sends new connections to this node's tasks. They hear of it by the next probe.
+const NOTICE: Duration = Duration::from_millis(500);
+/// In memory: it does not outlive the host.
+const SETTINGS_OFF: &str = "/run/skep/daemon.json";
+
+/// Runs before Docker stops.
+///
+/// # Errors
+/// When Docker cannot be told to stop the containers.
+pub async fn run() -> anyhow::Result<()> {
+    // The unit is also stopped when the package is removed.
+    if !systemd::is_stopping().await? {
+        return Ok(());
+    }
+    match tell(Method::POST, "shutdown", None).await {
+        Ok(_) => tokio::time::sleep(NOTICE).await,
+        Err(error) => say_error!("the other nodes are not told: {error:#}"),
+    }
+    let engine = Engine::new(of_engine(None));
+    let by_settings = Path::new(SETTINGS).exists();
+    if !by_settings || !engine.info().await?.live_restore {
+        return Ok(());
+    }
+    // The file itself stays: at the next boot, the option must be on.
+    fs::write(SETTINGS_OFF, live_restore::switched_off(Path::new(SETTINGS))?)
+        .with_context(|| format!("write {SETTINGS_OFF}"))?;
+    let none = None::<&str>;
+    mount(Some(SETTINGS_OFF), SETTINGS, none, MsFlags::MS_BIND, none)
+        .with_context(|| format!("mount over {SETTINGS}"))?;
+    let reloaded = reload(&engine, false).await;
+    umount2(SETTINGS, MntFlags::MNT_DETACH).with_context(|| format!("unmount {SETTINGS}"))?;
+    reloaded
+}

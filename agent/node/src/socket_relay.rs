@@ -1,0 +1,239 @@
+//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait while the agent
+//! restarts. If the agent stays down, requests go to the Docker Engine instead. Requests about the swarm then get the error "Skep is
+//! not running on this node".
+//!
+//! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker therefore does not close the
+//! socket, and containers that have mounted it can keep using it.
+
+use std::convert::Infallible;
+use std::io::{self, stdin};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use sd_notify::NotifyState;
+use skep_api::is_about_the_swarm;
+use skep_common::next_connection;
+use skep_host::causes::chain;
+use skep_host::io::systemd::property;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{Instant, sleep, timeout};
+
+/// For so long, requests wait for an agent that is away. Later ones go to the Engine at once.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(200);
+/// Longer headers are nobody's: Docker's limit is the same (Go's `DefaultMaxHeaderBytes`).
+const MAX_HEAD: usize = 1 << 20;
+/// Until a client that was refused must have hung up.
+const GOODBYE: Duration = Duration::from_secs(5);
+const ENDED: &str = "Skep is not running on this node: see systemctl status skep";
+
+/// What stands behind the socket.
+pub struct Relay {
+    agent: PathBuf,
+    engine: PathBuf,
+    /// The agent's systemd unit: requests do not wait for one that was stopped.
+    unit: Option<&'static str>,
+    /// How long requests wait for an agent that is away.
+    patience: Duration,
+    /// Since when the agent has been away.
+    away: Mutex<Option<Instant>>,
+}
+
+/// Serves the socket that systemd passes as standard input.
+///
+/// # Errors
+/// When standard input is no Unix socket.
+pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
+    let socket = std::os::unix::net::UnixListener::from(stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr().context("standard input is no Unix socket")?;
+    socket.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(socket).context("take the socket from systemd")?;
+    sd_notify::notify(&[NotifyState::Ready]).context("tell systemd")?;
+    let relay = Relay::new(agent, engine, Some("skep.service"), PATIENCE);
+    match relay.serve(listener).await {}
+}
+
+/// Where the agent hears from the relay alone, beside its own socket: only root may connect. Each connection begins with the id of the
+/// user whose connection it is (4 bytes, the highest first), so no client can pass for another user.
+pub fn relay_socket(agent: &Path) -> PathBuf {
+    agent.with_file_name("relay.sock")
+}
+
+impl Relay {
+    pub fn new(
+        agent: PathBuf,
+        engine: PathBuf,
+        unit: Option<&'static str>,
+        patience: Duration,
+    ) -> Arc<Relay> {
+        Arc::new(Relay {
+            agent,
+            engine,
+            unit,
+            patience,
+            away: Mutex::default(),
+        })
+    }
+
+    pub async fn serve(self: Arc<Relay>, listener: UnixListener) -> Infallible {
+        loop {
+            let client = next_connection(&listener).await;
+            let relay = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = relay.answer(client).await {
+                    tracing::debug!(error = %chain(&error), "a connection ended");
+                }
+            });
+        }
+    }
+
+    async fn answer(self: &Arc<Relay>, mut client: UnixStream) -> io::Result<()> {
+        let uid = client.peer_cred()?.uid();
+        if let Some(mut agent) = self.agent(uid).await {
+            copy_bidirectional(&mut client, &mut agent).await?;
+            return Ok(());
+        }
+        let Some(mut request) = head(&mut client).await? else {
+            return Ok(());
+        };
+        if is_about_the_swarm(target(&request)) || makes_overlay(&mut client, &mut request).await? {
+            return refuse(client, ENDED).await;
+        }
+        let Ok(mut engine) = UnixStream::connect(&self.engine).await else {
+            return refuse(
+                client,
+                "neither Skep nor the Docker Engine is running on this node",
+            )
+            .await;
+        };
+        close_after(&mut request);
+        engine.write_all(&request).await?;
+        copy_bidirectional(&mut client, &mut engine).await?;
+        Ok(())
+    }
+
+    /// A connection to the agent for the user with this id; `None` if the agent is away for good, as far as one can tell.
+    async fn agent(self: &Arc<Relay>, uid: u32) -> Option<UnixStream> {
+        let mut was_stopped = false;
+        loop {
+            if let Ok(agent) = self.connect(uid).await {
+                *self.away.lock() = None;
+                return Some(agent);
+            }
+            // During a restart, systemd calls the unit inactive for a moment.
+            let is_stopped = self.is_stopped().await;
+            if self.away_for() > self.patience || (was_stopped && is_stopped) {
+                return None;
+            }
+            was_stopped = is_stopped;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn connect(&self, uid: u32) -> io::Result<UnixStream> {
+        let mut agent = UnixStream::connect(relay_socket(&self.agent)).await?;
+        agent.write_u32(uid).await?;
+        Ok(agent)
+    }
+
+    fn away_for(self: &Arc<Relay>) -> Duration {
+        let mut away = self.away.lock();
+        if away.is_none() {
+            tokio::spawn(self.clone().notice_return());
+        }
+        away.get_or_insert_with(Instant::now).elapsed()
+    }
+
+    /// The agent may come back and go again without any request.
+    async fn notice_return(self: Arc<Relay>) {
+        while UnixStream::connect(&self.agent).await.is_err() {
+            sleep(PAUSE).await;
+        }
+        *self.away.lock() = None;
+    }
+
+    async fn is_stopped(&self) -> bool {
+        let Some(unit) = self.unit else { return false };
+        let state = property(unit, "ActiveState").await;
+        matches!(state.as_deref(), Ok("inactive" | "failed"))
+    }
+}
+
+/// The first request up to its body, with whatever came behind it; `None` if the client sent nothing.
+async fn head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    while !bytes.windows(4).any(|four| four == b"\r\n\r\n") {
+        if client.read_buf(&mut bytes).await? == 0 {
+            return Ok(None);
+        }
+        if bytes.len() > MAX_HEAD {
+            return Err(io::Error::other("the request's headers are too long"));
+        }
+    }
+    Ok(Some(bytes))
+}
+
+/// The path that a request asks for.
+fn target(request: &[u8]) -> &str {
+    let line = request.split(|&byte| byte == b'\r').next().unwrap_or_default();
+    let line = std::str::from_utf8(line).unwrap_or_default();
+    line.split(' ').nth(1).unwrap_or_default()
+}
+
+/// Whether it creates an overlay network, which the Engine alone cannot. Reads its body.
+async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Result<bool> {
+    if !target(request).ends_with("/networks/create") {
+        return Ok(false);
+    }
+    let is_whole = |request: &[u8]| {
+        let text = String::from_utf8_lossy(request);
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
+        let length = head.lines().find_map(|line| {
+            let (name, value) = line.split_once(':')?;
+            name.eq_ignore_ascii_case("content-length")
+                .then(|| value.trim().parse().ok())?
+        });
+        body.len() >= length.unwrap_or(0)
+    };
+    while !is_whole(request) && request.len() < MAX_HEAD {
+        if client.read_buf(request).await? == 0 {
+            break;
+        }
+    }
+    Ok(request.windows(9).any(|nine| nine == b"\"overlay\""))
+}
+
+/// The next request may be for Skep again, so it must come on a new connection. A connection that changes its protocol
+/// (attach, exec, build) has no next request.
+fn close_after(request: &mut Vec<u8>) {
+    let text = request.to_ascii_lowercase();
+    let end_of_line = text.windows(2).position(|two| two == b"\r\n");
+    let changes_protocol = text.windows(10).any(|ten| ten == b"\r\nupgrade:");
+    if let Some(at) = end_of_line.filter(|_| !changes_protocol) {
+        let close = b"\r\nConnection: close";
+        request.splice(at..at, close.iter().copied());
+    }
+}
+
+async fn refuse(mut client: UnixStream, message: &str) -> io::Result<()> {
+    let body = serde_json::json!({ "message": message }).to_string();
+    let answer = format!(
+        "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    client.write_all(answer.as_bytes()).await?;
+    client.shutdown().await?;
+    // If it were closed with a body unread, the client would get an error in place of the answer (unix(7)).
+    match timeout(GOODBYE, tokio::io::copy(&mut client, &mut sink())).await {
+        Ok(read) => read.map(|_| ()),
+        Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

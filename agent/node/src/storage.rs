@@ -1,0 +1,165 @@
+//! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new tasks, and shows
+//! `storage error` in `skep status`. Sets the timeout for a slow disk. `core/room.rs` decides when a disk counts as full.
+//!
+//! The assignments are written to disk whenever they change. If the write fails, the node still follows its managers, because the
+//! containers that run now matter more than the node's state after its next restart.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use skep_host::causes::chain;
+use skep_host::io::system;
+use skep_model::desired::Desired;
+use tokio::task::JoinHandle;
+
+use crate::common::View;
+use crate::core::condition::Part;
+use crate::io::ledger::Ledger;
+
+/// A busy disk may take so long.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// One that took longer before is not waited for.
+const IMPATIENCE: Duration = Duration::from_millis(100);
+
+pub struct Storage {
+    state_dir: PathBuf,
+    /// The newest set that is not on the disk.
+    unwritten: Option<Desired>,
+    /// Under way: a disk that hangs keeps it, and it is the only one.
+    job: Option<JoinHandle<Done>>,
+    hangs: bool,
+    view: View,
+}
+
+struct Done {
+    unwritten: Option<Desired>,
+    problem: Option<String>,
+}
+
+impl Storage {
+    pub fn new(state_dir: &Path, view: View) -> Storage {
+        Storage {
+            state_dir: state_dir.to_path_buf(),
+            unwritten: None,
+            job: None,
+            hangs: false,
+            view,
+        }
+    }
+
+    /// Before a set is acted on, so that a crash forgets nothing that this node could have written down.
+    pub async fn store(&mut self, desired: &Desired) {
+        self.unwritten = Some(desired.clone());
+        self.look().await;
+    }
+
+    /// To be called now and then: writes what could not be written before, and looks whether there is room.
+    pub async fn look(&mut self) {
+        loop {
+            let job = self.job.get_or_insert_with(|| {
+                let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
+                let was_short = self.view.problem(Part::Storage).is_some();
+                self.view
+                    .writes
+                    .spawn_blocking(move || write(&state_dir, desired, was_short))
+            });
+            let patience = if self.hangs { IMPATIENCE } else { PATIENCE };
+            let Ok(done) = tokio::time::timeout(patience, job).await else {
+                self.hangs = true;
+                self.say(Some(format!("{} does not answer", place(&self.state_dir))));
+                return;
+            };
+            (self.job, self.hangs) = (None, false);
+            let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            let is_stuck = done.unwritten.is_some();
+            self.unwritten = self.unwritten.take().or(done.unwritten);
+            self.say(done.problem);
+            if is_stuck || self.unwritten.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn say(&self, problem: Option<String>) {
+        if self.view.set_problem(Part::Storage, problem.clone()) {
+            match problem {
+                Some(problem) => tracing::error!(%problem, "this node cannot write its state"),
+                None => tracing::info!("this node can write its state again"),
+            }
+        }
+    }
+}
+
+fn place(state_dir: &Path) -> String {
+    format!("the state directory {}", state_dir.display())
+}
+
+/// Blocking. Of a disk that is full both is true: that there is no room, and that a write failed. The first is said.
+fn write(state_dir: &Path, desired: Option<Desired>, was_short: bool) -> Done {
+    let ledger = Ledger::new(state_dir);
+    let failed = desired.as_ref().and_then(|desired| ledger.store(desired).err());
+    let shortage = match system::room(state_dir) {
+        Ok(room) => room
+            .shortage(was_short)
+            .map(|shortage| format!("{} {shortage}", place(state_dir))),
+        Err(error) => Some(format!("{} cannot be used: {error}", place(state_dir))),
+    };
+    Done {
+        unwritten: desired.filter(|_| failed.is_some()),
+        problem: shortage.or(failed.map(|error| chain(&error))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn set(index: u64) -> Desired {
+        Desired {
+            node_id: "n1".to_string(),
+            index,
+            ..Desired::default()
+        }
+    }
+
+    #[skep_sim_kernel::test]
+    async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let state_dir = dir.path().join("skep");
+        let view = View::for_tests();
+        let problem = || view.problem(Part::Storage);
+        let mut storage = Storage::new(&state_dir, view.clone());
+        storage.store(&set(1)).await;
+        assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
+        storage.store(&set(2)).await;
+        storage.look().await;
+        assert!(problem().is_some());
+        std::fs::create_dir(&state_dir).unwrap();
+        storage.look().await;
+        assert_eq!(problem(), None);
+        assert_eq!(Ledger::new(&state_dir).load("n1").index, 2);
+    }
+
+    #[test]
+    fn a_write_that_outlives_its_session_can_be_waited_for() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            // The only blocking thread stands for a slow disk.
+            let (free, slow) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || slow.recv());
+            let (dir, view) = (tempfile::tempdir().unwrap(), View::for_tests());
+            let writes = view.writes.clone();
+            let mut storage = Storage::new(dir.path(), view);
+            assert!(storage.store(&set(1)).now_or_never().is_none());
+            drop(storage);
+            writes.close();
+            assert!(writes.wait().now_or_never().is_none());
+            drop(free);
+            writes.wait().await;
+            assert_eq!(Ledger::new(dir.path()).load("n1").index, 1);
+        });
+    }
+}

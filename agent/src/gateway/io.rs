@@ -1,4 +1,0 @@
-//! Provides the files and the socket that the gateway's container uses.
-
-pub mod files;
-pub mod socket;

@@ -1,0 +1,100 @@
+//! The place that holds a repository's files, and the kind of place that is a folder.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use skep_common::{FileContext, FileError, chain, disk, if_found};
+
+/// Names have parts that are separated by `/`. Each error is a whole clause for users.
+pub trait Storage: Send + Sync + 'static {
+    /// The place, for users.
+    fn location(&self) -> String;
+    /// The last part of the name, and the size, of each file at any depth below `folder`.
+    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String>;
+    /// Reads a file or a part of it. `None`: there is no such file.
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
+    /// The file appears whole or not at all, and is durable when this returns.
+    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String>;
+    /// A missing file is no error.
+    fn remove(&self, name: &str) -> Result<(), String>;
+    /// Whether [`Storage::remove`] is allowed.
+    fn may_remove(&self) -> Result<bool, String>;
+}
+
+/// A folder of this host, such as the mount point of an NFS export.
+pub struct FolderStorage(pub PathBuf);
+
+fn text(error: FileError) -> String {
+    chain(&error)
+}
+
+fn list_below(folder: &Path, files: &mut Vec<(String, u64)>) -> Result<(), FileError> {
+    for entry in if_found(fs::read_dir(folder))
+        .on_file("list", folder)?
+        .into_iter()
+        .flatten()
+    {
+        let entry = entry.on_file("list", folder)?;
+        match if_found(entry.metadata()).on_file("look at", entry.path())? {
+            Some(found) if found.is_dir() => list_below(&entry.path(), files)?,
+            Some(found) => files.push((entry.file_name().to_string_lossy().into_owned(), found.len())),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+impl Storage for FolderStorage {
+    fn location(&self) -> String {
+        self.0.display().to_string()
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String> {
+        let mut files = Vec::new();
+        list_below(&self.0.join(folder), &mut files).map_err(text)?;
+        // An empty list from a file system that has just been unmounted would look like a repository without backups.
+        fs::metadata(&self.0).on_file("look at", &self.0).map_err(text)?;
+        Ok(files)
+    }
+
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+        let path = self.0.join(name);
+        let content = match range {
+            None => fs::read(&path),
+            Some(range) => File::open(&path).and_then(|file| {
+                let mut content = vec![0; (range.end - range.start) as usize];
+                file.read_exact_at(&mut content, range.start).map(|()| content)
+            }),
+        };
+        if_found(content).on_file("read", &path).map_err(text)
+    }
+
+    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
+        // If the file system was unmounted meanwhile, the backup must not go on in the empty mount point.
+        if name != "config" && !name.starts_with("keys/") {
+            let config = self.0.join("config");
+            fs::metadata(&config).on_file("look at", &config).map_err(text)?;
+        }
+        let path = self.0.join(name);
+        let written =
+            disk::make_folder(path.parent().unwrap_or(&self.0)).and_then(|()| disk::replace(&path, &content));
+        match written {
+            Err(error) if [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind()) => {
+                Err(format!("the disk of {} is full", self.location()))
+            }
+            other => other.on_file("write", &path).map_err(text),
+        }
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        let path = self.0.join(name);
+        disk::remove(&path).on_file("remove", &path).map_err(text)
+    }
+
+    fn may_remove(&self) -> Result<bool, String> {
+        Ok(true)
+    }
+}

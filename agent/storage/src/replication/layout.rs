@@ -1,0 +1,186 @@
+//! The files of a copy on the target's disk. These are stored formats: never reuse a tag.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `head` | the number N of the newest state. Replacing this file is the one step that makes a new state count |
+//! | `index-N` | the names and attributes of state N (`core/index.rs`) |
+//! | `files/ID` | the contents of a file, also of a removed file that an earlier state has |
+//! | `redo-N` | the writes that lead to state N, until they are in `files/` |
+//! | `past-K`, `undo-K` | the names and the writes that lead from state K + 1 back to state K |
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use rustix::io::Errno;
+use skep_common::{disk, if_found, remove_tree};
+
+use crate::core::index::{Difference, Id, Index};
+use crate::error::Error;
+
+/// What a target has. Times are nanoseconds since 1970, by the source's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
+pub struct Held {
+    /// The newest recovery point. It is 0 until the first copy is complete.
+    #[prost(int64, tag = "1")]
+    pub at: i64,
+    /// The first recovery point at which the data was as it is at `at`.
+    #[prost(int64, tag = "2")]
+    pub changed_at: i64,
+    /// The oldest recovery point of the history.
+    #[prost(int64, tag = "3")]
+    pub oldest_at: i64,
+    /// The last freeze on the source.
+    #[prost(uint32, tag = "4")]
+    pub pause_ms: u32,
+    /// The size of the files. Before the first recovery point: how much has arrived.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// The disk space that the history takes.
+    #[prost(uint64, tag = "6")]
+    pub history_bytes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Head {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The number of the oldest state that is kept.
+    #[prost(uint64, tag = "2")]
+    pub oldest: u64,
+    /// The highest id that a file has got.
+    #[prost(uint64, tag = "3")]
+    pub last_id: Id,
+    #[prost(message, required, tag = "4")]
+    pub held: Held,
+}
+
+impl Head {
+    pub fn is_complete(&self) -> bool {
+        self.held.at != 0
+    }
+}
+
+/// An earlier state.
+#[derive(Clone, PartialEq, Message)]
+pub struct Past {
+    /// The state's first recovery point.
+    #[prost(int64, tag = "1")]
+    pub at: i64,
+    /// When the next state came, in Unix seconds by the target's clock.
+    #[prost(uint64, tag = "2")]
+    pub ended_s: u64,
+    /// Leads from the next state's index to this state's.
+    #[prost(message, required, tag = "3")]
+    pub back: Difference,
+    /// The files that the undo journal changes.
+    #[prost(uint64, repeated, tag = "4")]
+    pub overwritten: Vec<Id>,
+    /// The files in `files/` that the next state no longer has.
+    #[prost(uint64, repeated, tag = "5")]
+    pub removed: Vec<Id>,
+    /// The disk space that only this state needs.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+}
+
+/// The folder of one copy.
+pub struct Layout(pub PathBuf);
+
+impl Layout {
+    pub fn numbered(&self, kind: &str, number: u64) -> PathBuf {
+        self.0.join(format!("{kind}-{number}"))
+    }
+
+    pub fn files(&self) -> PathBuf {
+        self.0.join("files")
+    }
+
+    pub fn file(&self, id: Id) -> PathBuf {
+        self.files().join(id.to_string())
+    }
+
+    /// A copy without a head is empty.
+    pub fn head(&self) -> Result<Head, Error> {
+        Ok(read(&self.0.join("head"))?.unwrap_or_default())
+    }
+
+    pub fn write_head(&self, head: &Head) -> Result<(), Error> {
+        write(&self.0.join("head"), head)
+    }
+
+    pub fn index(&self, head: &Head) -> Result<Index, Error> {
+        let mut index = Index::default();
+        if head.number > 0 {
+            index.apply(require(&self.numbered("index", head.number))?);
+        }
+        Ok(index)
+    }
+
+    pub fn write_index(&self, number: u64, index: &Index) -> Result<(), Error> {
+        write(
+            &self.numbered("index", number),
+            &Index::default().difference_to(index),
+        )
+    }
+
+    pub fn past(&self, number: u64) -> Result<Past, Error> {
+        require(&self.numbered("past", number))
+    }
+
+    pub fn write_past(&self, number: u64, past: &Past) -> Result<(), Error> {
+        write(&self.numbered("past", number), past)
+    }
+}
+
+/// The path of a file's contents inside `files/`.
+pub fn path_of(id: Id) -> Vec<u8> {
+    id.to_string().into_bytes()
+}
+
+/// Returns a function that describes a failed action on a file of the copy.
+pub fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
+    let path = path.display().to_string();
+    move |error| match Errno::from_io_error(&error).unwrap_or(Errno::IO) {
+        Errno::NOSPC | Errno::DQUOT => Error::Full { path: path.clone() },
+        errno => Error::File {
+            action,
+            path: path.clone(),
+            side: "target",
+            errno,
+        },
+    }
+}
+
+/// Removes a file or a folder, if it exists. The removal is not synced: the next session repeats it after a power cut.
+pub fn remove(path: &Path) -> Result<(), Error> {
+    let removed = match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => remove_tree(path),
+        other => other,
+    };
+    if_found(removed).map(drop).map_err(failed("remove", path))
+}
+
+/// Each file ends with the BLAKE3 hash of its content.
+fn write(path: &Path, message: &impl Message) -> Result<(), Error> {
+    let mut bytes = message.encode_to_vec();
+    bytes.extend(*blake3::hash(&bytes).as_bytes());
+    disk::replace(path, &bytes).map_err(failed("write", path))
+}
+
+fn read<T: Message + Default>(path: &Path) -> Result<Option<T>, Error> {
+    let Some(bytes) = if_found(disk::read(path)).map_err(failed("read", path))? else {
+        return Ok(None);
+    };
+    let intact = bytes
+        .split_last_chunk()
+        .filter(|(content, hash)| blake3::hash(content).as_bytes() == *hash);
+    let message = intact.and_then(|(content, _)| T::decode(content).ok());
+    message
+        .map(Some)
+        .ok_or_else(|| Error::Damaged(format!("{} has a wrong checksum", path.display())))
+}
+
+fn require<T: Message + Default>(path: &Path) -> Result<T, Error> {
+    read(path)?.ok_or_else(|| Error::Damaged(format!("{} is missing", path.display())))
+}

@@ -1,0 +1,154 @@
+//! Brings a copy in order before a session uses it: finishes a commit that a crash has cut short, and removes what no state needs.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use skep_common::{disk, if_found};
+
+use crate::core::index::Index;
+use crate::error::Error;
+use crate::io::content::data_in;
+use crate::io::folder::Folder;
+use crate::io::link::GoOn;
+use crate::receiver::apply::Target;
+use crate::replication::journal::replay;
+use crate::replication::layout::{Head, Layout, failed, remove};
+
+/// Applies the journal of the head's state, if that has not been done yet. `target` is the folder `files/`.
+pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
+    let path = layout.numbered("redo", head.number);
+    if if_found(fs::metadata(&path))
+        .map_err(failed("look for", &path))?
+        .is_some()
+    {
+        // A file that this state has removed stays as the history needs it.
+        replay(&path, target, |id| Ok(index.files.contains_key(&id)))?;
+        target.sync()?;
+        disk::remove(&path).map_err(failed("remove", &path))?;
+    }
+    Ok(())
+}
+
+/// Returns the newest state, whose contents are in `files/` then. The caller has locked the copy.
+pub fn for_reading(layout: &Layout, go_on: GoOn) -> Result<(Head, Index), Error> {
+    let head = layout.head()?;
+    let (index, files) = (layout.index(&head)?, Folder::open(&layout.files(), "target")?);
+    redo(layout, &head, &index, &mut Target::new(&files, go_on, 0).synced())?;
+    Ok((head, index))
+}
+
+/// Prepares the copy for a session with its source. A damaged copy starts afresh, because the source has all data.
+pub fn for_changes(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
+    disk::make_folder(&layout.files()).map_err(failed("create", &layout.files()))?;
+    match check(layout, go_on) {
+        Err(Error::Damaged(reason)) => {
+            tracing::warn!(reason, "a copy of volumes is damaged, and starts afresh");
+            layout.write_head(&Head::default())?;
+            check(layout, go_on)
+        }
+        other => other,
+    }
+}
+
+fn check(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
+    let (head, index) = for_reading(layout, go_on)?;
+    let head = without_damaged_history(layout, head)?;
+    let mut needed = BTreeSet::from([
+        layout.0.join("head"),
+        layout.files(),
+        layout.numbered("index", head.number),
+    ]);
+    for number in head.oldest..head.number {
+        go_on()?;
+        needed.extend(layout.past(number)?.removed.iter().map(|id| layout.file(*id)));
+        needed.extend(["past", "undo"].map(|kind| layout.numbered(kind, number)));
+    }
+    let files = || index.files.iter().filter(|(_, file)| file.kind.is_file());
+    needed.extend(files().map(|(id, _)| layout.file(*id)));
+    for folder in [&layout.0, &layout.files()] {
+        let present = disk::list(folder).map_err(failed("list", folder))?;
+        present
+            .iter()
+            .filter(|path| !needed.contains(*path))
+            .try_for_each(|path| remove(path))?;
+    }
+    files().try_for_each(|(id, file)| {
+        go_on()?;
+        check_file(layout, layout.file(*id), file.size, head.is_complete())
+    })
+}
+
+/// A state can only be reached through all later ones, so a damaged state takes the earlier ones with it.
+fn without_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
+    let mut kept = Head {
+        oldest: head.number,
+        ..head
+    };
+    (kept.held.oldest_at, kept.held.history_bytes) = (head.held.changed_at, 0);
+    while kept.oldest > head.oldest {
+        match layout.past(kept.oldest - 1) {
+            Ok(past) => {
+                (kept.oldest, kept.held.oldest_at) = (kept.oldest - 1, past.at);
+                kept.held.history_bytes = kept.held.history_bytes.saturating_add(past.bytes);
+            }
+            Err(Error::Damaged(reason)) => {
+                tracing::warn!(reason, "a copy of volumes loses a part of its history");
+                return layout.write_head(&kept).map(|()| kept);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(head)
+}
+
+fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> Result<(), Error> {
+    let found = if_found(fs::metadata(&path)).map_err(failed("look at", &path))?;
+    match found.filter(|found| found.len() == size) {
+        // `unpack` has linked the file into a volume, whose data must not change.
+        Some(found) if found.nlink() > 1 => {
+            let draft = layout.0.join("draft");
+            let copied = duplicate(&path, &draft).and_then(|file| file.sync_all());
+            copied
+                .and_then(|()| disk::rename(&draft, &path))
+                .map_err(failed("copy", &path))
+        }
+        Some(_) => Ok(()),
+        None if is_complete => Err(Error::Damaged(format!(
+            "{} is missing or has a wrong size",
+            path.display()
+        ))),
+        // Nothing of a first copy is synced. The session compares the contents.
+        None => {
+            let file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path);
+            file.and_then(|file| file.set_len(size))
+                .map_err(failed("resize", &path))
+        }
+    }
+}
+
+/// Copies the contents of a file to a new file.
+pub fn duplicate(from: &Path, to: &Path) -> io::Result<File> {
+    let copy = File::create(to)?;
+    copy_contents(from, &copy)?;
+    Ok(copy)
+}
+
+/// Fills an empty file. Holes stay holes, and the kernel shares blocks where the file system can.
+pub fn copy_contents(from: &Path, mut copy: &File) -> io::Result<()> {
+    let mut original = &File::open(from)?;
+    let size = original.metadata()?.len();
+    copy.set_len(size)?;
+    for run in data_in(original, 0..size)? {
+        original.seek(SeekFrom::Start(run.start))?;
+        copy.seek(SeekFrom::Start(run.start))?;
+        io::copy(&mut original.take(run.end - run.start), &mut copy)?;
+    }
+    Ok(())
+}

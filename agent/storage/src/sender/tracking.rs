@@ -1,0 +1,79 @@
+//! Decides which files of a session the kernel watches (`io/pages.rs`): the largest ones, on ext4 and XFS.
+
+use std::cmp::Reverse;
+use std::io;
+
+use skep_common::chain;
+
+use crate::core::entry::Tree;
+use crate::io::folder::Folder;
+use crate::io::pages::{Changes, Watch};
+
+/// Reading a smaller file completely takes only milliseconds.
+const MIN_BYTES: u64 = 20 << 20;
+/// The sessions of a process share the kernel's filter.
+const MAX_FILES: usize = 120;
+
+#[derive(Default)]
+pub struct Tracking {
+    watch: Option<Watch>,
+    has_failed: bool,
+    /// The inodes of the large files in the last scan, largest first. `None` before the first scan.
+    inodes: Option<Vec<u64>>,
+}
+
+impl Tracking {
+    /// Whether the next pass would be too early to have watched the files that it finds.
+    pub fn needs_scan(&self, folder: &Folder) -> bool {
+        self.inodes.is_none() && folder.can_be_traced()
+    }
+
+    pub fn note(&mut self, tree: &Tree) {
+        let mut large: Vec<_> = tree
+            .values()
+            .map(|entry| entry.stamp)
+            .filter(|stamp| stamp.size >= MIN_BYTES)
+            .collect();
+        large.sort_by_key(|stamp| Reverse(stamp.size));
+        self.inodes = Some(
+            large
+                .iter()
+                .take(MAX_FILES)
+                .map(|stamp| stamp.inode.number)
+                .collect(),
+        );
+    }
+
+    /// For a pass that next syncs the file system.
+    pub fn take_changes(&mut self, folder: &Folder) -> Changes {
+        if let Err(error) = self.follow(folder) {
+            tracing::info!(error = %chain(&error), "the kernel's tracer cannot be used, so a copy reads each changed file completely");
+            (self.watch, self.has_failed) = (None, true);
+        }
+        self.watch
+            .as_ref()
+            .map(|watch| watch.changes(true))
+            .unwrap_or_default()
+    }
+
+    /// For a pass that does not sync. The pages stay dirty, so the next pass has to read them again.
+    pub fn changes(&self, folder: &Folder) -> Changes {
+        self.watch
+            .as_ref()
+            .filter(|_| folder.can_be_traced())
+            .map(|watch| watch.changes(false))
+            .unwrap_or_default()
+    }
+
+    fn follow(&mut self, folder: &Folder) -> io::Result<()> {
+        let inodes = self.inodes.as_deref().unwrap_or_default();
+        if inodes.is_empty() || self.has_failed || !folder.can_be_traced() {
+            self.watch = None;
+            return Ok(());
+        }
+        match &self.watch {
+            Some(watch) => watch.follow(inodes),
+            None => self.watch.insert(Watch::start(folder)?).follow(inodes),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Starts a worker, and exchanges messages with it.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use skep_common::chain;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
+
+use super::protocol::{self, Response};
+use crate::error::Error;
+
+const BUFFER_SIZE: usize = 128 << 10;
+
+/// A running worker. Dropping it cancels the work and closes the stream.
+pub struct Process {
+    child: Child,
+    requests: OwnedWriteHalf,
+    responses: Lines<BufReader<OwnedReadHalf>>,
+    _relays: JoinSet<()>,
+}
+
+impl Process {
+    /// Starts a program that calls [`serve`](super::serve), and connects its standard output to `stream`.
+    pub fn spawn(
+        mut command: Command,
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    ) -> Result<Self, Error> {
+        let (control, stdin) = socket_pair().map_err(Error::worker)?;
+        let (data, stdout) = socket_pair().map_err(Error::worker)?;
+        let child = command
+            .stdin(stdin)
+            .stdout(stdout)
+            .spawn()
+            .map_err(Error::worker)?;
+        let (responses, requests) = control.into_split();
+        let (from_worker, to_worker) = data.into_split();
+        let (from_peer, to_peer) = tokio::io::split(stream);
+        // The directions are independent, so that a failed write does not discard the peer's last message.
+        let mut relays = JoinSet::new();
+        relays.spawn(relay(from_worker, to_peer));
+        relays.spawn(relay(from_peer, to_worker));
+        Ok(Self {
+            child,
+            requests,
+            responses: BufReader::new(responses).lines(),
+            _relays: relays,
+        })
+    }
+
+    /// Sends a request, and waits for its result.
+    pub async fn call<T: DeserializeOwned, P: DeserializeOwned>(
+        &mut self,
+        request: impl Serialize,
+        progress: impl Fn(P),
+    ) -> Result<T, Error> {
+        self.send(request).await?;
+        loop {
+            match self.receive().await? {
+                Response::Progress(value) => progress(value),
+                Response::Done(value) => return Ok(value),
+            }
+        }
+    }
+
+    /// Succeeds if the worker has exited, because [`Self::receive`] then returns the cause.
+    pub async fn send(&mut self, request: impl Serialize) -> Result<(), Error> {
+        match protocol::write(&mut self.requests, &request).await {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::worker(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the next response. This method is cancel safe.
+    pub async fn receive<T: DeserializeOwned, P: DeserializeOwned>(
+        &mut self,
+    ) -> Result<Response<T, P>, Error> {
+        match self.responses.next_line().await {
+            Ok(Some(line)) => protocol::parse(&line)?,
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(Error::worker(error)),
+            _ => Err(Error::worker(self.child.wait().await.map_err(Error::worker)?)),
+        }
+    }
+
+    /// Waits until an idle worker fails. This method is cancel safe.
+    pub(super) async fn broken(&mut self) -> Error {
+        let response = self.receive::<(), ()>().await;
+        response
+            .err()
+            .unwrap_or_else(|| Error::worker("unexpected response"))
+    }
+}
+
+fn socket_pair() -> io::Result<(UnixStream, Stdio)> {
+    let (parent, child) = std::os::unix::net::UnixStream::pair()?;
+    parent.set_nonblocking(true)?;
+    Ok((UnixStream::from_std(parent)?, OwnedFd::from(child).into()))
+}
+
+async fn relay(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
+    let mut buffer = vec![0; BUFFER_SIZE];
+    let copy = async {
+        while let length @ 1.. = reader.read(&mut buffer).await? {
+            writer.write_all(&buffer[..length]).await?;
+            writer.flush().await?;
+        }
+        Ok(())
+    };
+    // The worker reports the closed connection to users.
+    if let Err(error) = copy.await.and(writer.shutdown().await) {
+        tracing::debug!(error = %chain(&error), "the connection of a volume worker failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        command
+    }
+
+    #[tokio::test]
+    async fn a_crash_is_an_error_that_names_the_signal() {
+        for script in ["kill -KILL $$", "read request; kill -KILL $$"] {
+            let mut process = Process::spawn(shell(script), tokio::io::empty()).unwrap();
+            let error = process.call::<(), ()>("request", drop).await.unwrap_err();
+            assert!(error.to_string().contains("SIGKILL"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_stream_is_relayed_until_the_process_is_dropped() {
+        let (mut peer, stream) = tokio::io::duplex(16);
+        let process = Process::spawn(shell("exec cat <&1"), stream).unwrap();
+        peer.write_u8(7).await.unwrap();
+        assert_eq!(peer.read_u8().await.unwrap(), 7);
+        drop(process);
+        assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
+    }
+}

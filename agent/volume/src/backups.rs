@@ -1,0 +1,190 @@
+//! Backups of volumes. The managers store the jobs (`swarm/src/core/volume_backups.rs`). This file starts one async task for each job of
+//! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
+//!
+//! - `save.rs`, `restore.rs` and `restore_test.rs` have the steps of a backup, a restore and a test. `job.rs` is what they share.
+//! - `requests.rs` answers the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
+//! - All work on the repository runs in a process of its own (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
+//!
+//! After a restart of the agent, a job begins again. Only a restore goes on where it was.
+
+pub mod client;
+mod job;
+pub mod recovery;
+mod restore;
+mod restore_test;
+mod s3;
+mod save;
+pub mod scratch;
+pub mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_host::causes::chain;
+use skep_manager::leading::leading;
+use skep_manager::{Clock, Manager};
+use skep_model::desired::Desired;
+use skep_model::id::object_id;
+use skep_model::{Items, ReportVolumeJob, VolumeJobItem, VolumeJobKind, VolumeJobPhase, Word};
+use skep_orchestrator::volume::backups::due;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::store::Store;
+use crate::report::report;
+use crate::task_set::TaskSet;
+use client::Work;
+use job::Job;
+use scratch::Scratch;
+
+/// How often the leader looks for backups that are due.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The managers refuse long reports.
+const MAX_CHARACTERS: usize = 1500;
+
+/// Runs while the node is in a swarm.
+pub async fn run(context: NodeContext) {
+    let start_due = |manager| start_due(manager, context.clock.clone());
+    let leading = leading(&context.node_id, context.manager.clone(), start_due);
+    let store = Store::new(&context);
+    let start = |item| carry_out(Job::new(&context, item));
+    tokio::join!(
+        leading,
+        reconcile(context.desired.clone(), start, |items| sweep(&store, items))
+    );
+}
+
+async fn start_due(manager: Arc<Manager>, clock: Clock) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let state = manager.state().borrow().clone();
+        let changes = due::changes(&state, clock.now(), &mut || object_id(rand::random()));
+        for change in changes {
+            if let Err(error) = manager.propose_as_leader(change).await {
+                tracing::info!(error = %chain(&error), "cannot start or end a job on volumes");
+            }
+        }
+    }
+}
+
+/// Runs `start` for each job. Runs `sweep` at first and after each job, until it succeeds.
+async fn reconcile<J, S>(
+    mut desired: watch::Receiver<Desired>,
+    start: impl Fn(watch::Receiver<VolumeJobItem>) -> J,
+    sweep: impl Fn(Arc<Items>) -> S,
+) where
+    J: Future<Output = ()> + Send + 'static,
+    S: Future<Output = Result<(), VolumeError>>,
+{
+    let mut has_leftovers = true;
+    let mut jobs = TaskSet::default();
+    loop {
+        let now = desired.borrow_and_update().clone();
+        // The items from the ledger may show jobs that are long over, so only the managers' items count.
+        if now.complete {
+            has_leftovers |= !jobs.follow(&now.items.volume_jobs, &start).is_empty();
+            if has_leftovers {
+                let swept = sweep(now.items).await;
+                let warn = |error: &VolumeError| {
+                    tracing::warn!(error = error.text, "cannot clean up after a job on volumes")
+                };
+                has_leftovers = swept.inspect_err(warn).is_err();
+            }
+        }
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() { return },
+            () = sleep(SWEEP_RETRY_DELAY), if has_leftovers => {}
+        }
+    }
+}
+
+async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), VolumeError> {
+    for id in Scratch::job_ids(&store.state_dir)? {
+        if !items.volume_jobs.contains_key(&id) {
+            store.engine.remove(&restore_test::container_name(&id)).await?;
+            Scratch::of_job(&store.state_dir, &id).clear().await?;
+        }
+    }
+    Ok(())
+}
+
+async fn carry_out(job: Job) {
+    let requested = job.item().job;
+    let (id, kind, volumes) = (&requested.id, requested.kind().word(), &requested.volumes);
+    tracing::info!(id, kind, ?volumes, "beginning a job on volumes");
+    let work = async {
+        let result = match requested.kind() {
+            VolumeJobKind::Backup => save::run(&job).await,
+            VolumeJobKind::Restore => restore::run(&job).await,
+            VolumeJobKind::Test => restore_test::run(&job).await,
+            VolumeJobKind::Prune => prune(&job).await,
+        };
+        let short = |text: String| text.chars().take(MAX_CHARACTERS).collect::<String>();
+        let (phase, text, error) = match result {
+            Ok(text) => (VolumeJobPhase::Done, short(text), String::new()),
+            Err(error) => (VolumeJobPhase::Failed, String::new(), short(error.text)),
+        };
+        tracing::info!(id, kind, text, error, "a job on volumes has ended");
+        job.report.send_modify(|report| {
+            report.set_phase(phase);
+            (report.status.text, report.status.error, report.status.done_bytes) = (text, error, 0);
+        });
+    };
+    let send = |report: ReportVolumeJob| job.context.client.report_volume_job(report);
+    tokio::join!(work, report(job.report.subscribe(), send));
+}
+
+async fn prune(job: &Job) -> Result<String, VolumeError> {
+    job.say("removing old backups");
+    let (swarm, now) = (job.context.cluster_id.clone(), job.clock.now());
+    Ok(
+        match job
+            .work::<Option<usize>>(Work::Prune {
+                swarm,
+                now,
+                keep: job.item().recorded,
+            })
+            .await?
+        {
+            Some(count) => format!("removed {count} old backups"),
+            None => "the swarm's key may not delete, so all backups stay".to_string(),
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timeline::{Timeline, assign};
+
+    #[tokio::test(start_paused = true)]
+    async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {
+        let log = Timeline::new();
+        let mut cached = Desired::default();
+        Arc::make_mut(&mut cached.items)
+            .volume_jobs
+            .insert("job".into(), VolumeJobItem::default());
+        let desired = watch::Sender::new(cached);
+        let sweep = |items: Arc<Items>| {
+            log.record(format!("sweep except {}", items.volume_jobs.len()));
+            std::future::ready(log.fail_during(50..65))
+        };
+        let script = async {
+            log.at(25).await;
+            assign(&desired, |_| {});
+            log.at(50).await;
+            assign(&desired, |items| items.volume_jobs.clear());
+            log.at(600).await;
+        };
+        let events = log
+            .run(reconcile(desired.subscribe(), |_| log.task("job"), sweep), script)
+            .await;
+        assert_eq!(
+            events,
+            "25 start job, 25 sweep except 1, 50 sweep except 0, 50 stop job, 60 sweep except 0, 70 sweep except 0"
+        );
+    }
+}

@@ -1,0 +1,74 @@
+//! What the steps of every job need: the job's item, the node's volumes, the repository, and the report to the managers.
+
+use serde::de::DeserializeOwned;
+use skep_manager::Clock;
+use skep_model::{ReportVolumeJob, VolumeJobItem};
+use tokio::sync::watch;
+
+use super::client::{Work, run_worker};
+use super::scratch::Scratch;
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::freezer::Freezer;
+use crate::local::store::Store;
+
+pub struct Job {
+    pub store: Store,
+    pub context: NodeContext,
+    pub clock: Clock,
+    pub freezer: Freezer,
+    pub scratch: Scratch,
+    pub item: watch::Receiver<VolumeJobItem>,
+    /// The managers get the newest value.
+    pub report: watch::Sender<ReportVolumeJob>,
+}
+
+impl Job {
+    pub fn new(context: &NodeContext, item: watch::Receiver<VolumeJobItem>) -> Job {
+        let job = item.borrow().job.clone();
+        Job {
+            store: Store::new(context),
+            context: context.clone(),
+            clock: context.clock.clone(),
+            freezer: Freezer::new(context),
+            scratch: Scratch::of_job(&context.state_dir, &job.id),
+            item,
+            report: watch::Sender::new(ReportVolumeJob {
+                id: job.id,
+                phase: job.phase,
+                ..ReportVolumeJob::default()
+            }),
+        }
+    }
+
+    pub fn item(&self) -> VolumeJobItem {
+        self.item.borrow().clone()
+    }
+
+    /// Tells users which step has begun.
+    pub fn say(&self, step: &str) {
+        self.report
+            .send_modify(|report| (report.status.text, report.status.done_bytes) = (step.to_string(), 0));
+    }
+
+    pub fn count(&self, bytes: u64) {
+        self.report
+            .send_if_modified(|report| std::mem::replace(&mut report.status.done_bytes, bytes) != bytes);
+    }
+
+    /// Works on the repository, and reports the progress.
+    pub async fn work<T: DeserializeOwned>(&self, work: Work) -> Result<T, VolumeError> {
+        let repository = self
+            .context
+            .desired
+            .borrow()
+            .items
+            .repositories
+            .values()
+            .next()
+            .cloned();
+        let repository =
+            repository.ok_or_else(|| VolumeError::permanent("the swarm has no backup repository"))?;
+        run_worker(&repository, work, |bytes| self.count(bytes)).await
+    }
+}

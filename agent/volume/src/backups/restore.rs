@@ -1,0 +1,231 @@
+//! Restores volumes from a backup or a copy. Fetches the data beside the volumes while the tasks run, waits until the managers have stopped the
+//! tasks, and then swaps the data. The present data is kept under another name.
+//!
+//! Each step may be cut short by a crash, and is then repeated. Once the first volume may have been swapped, the restore never gives up.
+//! Otherwise a task could start on volumes from different points in time.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_common::blocking::in_place;
+use skep_common::{FileContext, disk};
+use skep_model::{ReportVolumeJob, VolumeJobItem, VolumeJobPhase};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::client::Work;
+use super::job::Job;
+use super::scratch::ensure_plain_mounts;
+use crate::error::{VolumeError, until};
+use crate::local::paths::{Retained, VolumePaths, exists, rename};
+use crate::replication::rounds;
+
+const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The steps of a restore that touch the node. Each may be repeated.
+#[async_trait]
+trait Steps: Sync {
+    /// Does nothing if an earlier attempt has fetched the data.
+    async fn fetch(&self) -> Result<(), VolumeError>;
+    /// Returns the names under which the previous data is kept.
+    async fn swap(&self) -> Result<Vec<String>, VolumeError>;
+    fn has_begun_swap(&self) -> Result<bool, VolumeError>;
+}
+
+pub async fn run(job: &Job) -> Result<String, VolumeError> {
+    restore(job, &job.item, &job.report).await
+}
+
+async fn restore(
+    steps: &impl Steps,
+    item: &watch::Receiver<VolumeJobItem>,
+    report: &watch::Sender<ReportVolumeJob>,
+) -> Result<String, VolumeError> {
+    let mut is_fetched = false;
+    loop {
+        let attempt = async {
+            steps.fetch().await?;
+            is_fetched = true;
+            if report.borrow().phase() != VolumeJobPhase::Swapping {
+                report.send_modify(|report| {
+                    report.set_phase(VolumeJobPhase::Swapping);
+                    report.status.text = "stopping the tasks".to_string();
+                    report.status.done_bytes = 0;
+                });
+            }
+            until(item, |item| item.may_swap).await;
+            steps.swap().await
+        };
+        match attempt.await {
+            Ok(kept) if kept.is_empty() => return Ok("restored; there was no data before".to_string()),
+            Ok(kept) => {
+                return Ok(format!(
+                    "restored; the data from before is kept as {}",
+                    kept.join(", ")
+                ));
+            }
+            // If the marks cannot be read, the swap may have begun.
+            Err(error) if !(error.is_transient && is_fetched) && steps.has_begun_swap() == Ok(false) => {
+                return Err(error);
+            }
+            Err(error) => {
+                report.send_if_modified(|report| {
+                    std::mem::replace(&mut report.status.error, error.text.clone()) != error.text
+                });
+                sleep(SWAP_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// This file exists in the first work folder from just before the first rename.
+fn swap_mark(paths: &VolumePaths) -> PathBuf {
+    paths.work.join("swapping")
+}
+
+#[async_trait]
+impl Steps for Job {
+    async fn fetch(&self) -> Result<(), VolumeError> {
+        let mut marks = Vec::new();
+        for paths in self.scratch.all_paths()? {
+            marks.push(in_place(|| exists(&paths.complete()))?);
+        }
+        if (marks.is_empty() || marks.contains(&false)) && !self.has_begun_swap()? {
+            fetch(self).await?;
+        }
+        Ok(())
+    }
+
+    async fn swap(&self) -> Result<Vec<String>, VolumeError> {
+        swap(self).await
+    }
+
+    fn has_begun_swap(&self) -> Result<bool, VolumeError> {
+        let all_paths = self.scratch.all_paths()?;
+        Ok(all_paths
+            .first()
+            .map_or(Ok(false), |first| in_place(|| exists(&swap_mark(first))))?)
+    }
+}
+
+async fn fetch(job: &Job) -> Result<(), VolumeError> {
+    let (requested, mut volumes) = (job.item().job, Vec::new());
+    job.say(if requested.recovery_point.is_some() {
+        "fetching the copy"
+    } else {
+        "fetching the backup"
+    });
+    for volume in requested.volumes {
+        let live = job.store.found_or_new(&volume, HashMap::new()).await?;
+        volumes.push((volume, live));
+    }
+    let dirs = job.scratch.begin(&volumes).await?;
+    match &requested.recovery_point {
+        Some(recovery_point) => rounds::fetch(&job.store, &job.context, recovery_point, &dirs).await?,
+        None => {
+            job.work(Work::Fetch {
+                id: requested.backup,
+                dirs: dirs.clone(),
+            })
+            .await?
+        }
+    }
+    let items = job.context.desired.borrow().items.clone();
+    ensure_plain_mounts(&items, &dirs)?;
+    for paths in job.scratch.all_paths()? {
+        in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
+    }
+    Ok(())
+}
+
+async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
+    let (requested, store, all_paths) = (job.item().job, &job.store, job.scratch.all_paths()?);
+    for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
+        store.ensure_unused(volume, &paths.live).await?;
+    }
+    if let Some(mark) = all_paths.first().map(swap_mark) {
+        in_place(|| disk::replace(&mark, b"")).on_file("write", &mark)?;
+    }
+    let mut kept = Vec::new();
+    for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
+        let name = Retained::Replaced.name_at(volume, requested.created_at);
+        if in_place(|| exists(&paths.incoming()))? {
+            store.keep(volume, &paths.live, &name).await?;
+            in_place(|| rename(&paths.incoming(), &paths.live))?;
+        }
+        kept.extend(store.with_data(&name).await?.map(|_| name));
+    }
+    Ok(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timeline::Timeline;
+
+    /// The swap fails until second 103.
+    struct Scripted {
+        log: Timeline,
+        fetched: Result<(), VolumeError>,
+        has_begun: Result<bool, VolumeError>,
+    }
+
+    #[async_trait]
+    impl Steps for Scripted {
+        async fn fetch(&self) -> Result<(), VolumeError> {
+            self.fetched.clone()
+        }
+
+        async fn swap(&self) -> Result<Vec<String>, VolumeError> {
+            self.log.record("swap");
+            self.log.fail_during(0..103).map(|()| Vec::new())
+        }
+
+        fn has_begun_swap(&self) -> Result<bool, VolumeError> {
+            self.has_begun.clone()
+        }
+    }
+
+    /// The tasks have stopped at second 100.
+    async fn play(fetched: Result<(), VolumeError>, has_begun: Result<bool, VolumeError>) -> String {
+        let steps = Scripted {
+            log: Timeline::new(),
+            fetched,
+            has_begun,
+        };
+        let item = watch::Sender::new(VolumeJobItem::default());
+        let report = watch::Sender::default();
+        let subject = async {
+            let result = restore(&steps, &item.subscribe(), &report).await;
+            steps.log.record(if result.is_ok() { "done" } else { "failed" });
+        };
+        let script = async {
+            steps.log.at(100).await;
+            assert_eq!(report.borrow().phase(), VolumeJobPhase::Swapping);
+            item.send_modify(|item| item.may_swap = true);
+            steps.log.at(600).await;
+        };
+        steps.log.run(subject, script).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restore_gives_up_before_the_first_rename() {
+        assert_eq!(
+            play(Err(VolumeError::transient("no route")), Ok(false)).await,
+            "0 failed, 0 exit"
+        );
+        assert_eq!(play(Ok(()), Ok(false)).await, "100 swap, 100 failed, 100 exit");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_swap_that_may_have_begun_is_retried_until_it_succeeds() {
+        for has_begun in [Ok(true), Err(VolumeError::permanent("unreadable"))] {
+            assert_eq!(
+                play(Ok(()), has_begun).await,
+                "100 swap, 102 swap, 104 swap, 104 done, 104 exit"
+            );
+        }
+    }
+}

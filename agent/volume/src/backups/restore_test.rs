@@ -1,0 +1,304 @@
+//! `skep volume test`: fetches a backup beside the volumes, and starts a container like the task's own on that data. Decides what the
+//! container may reach, and when the test has passed. The container has no network, and can write only to copies.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, HealthStatusEnum, HostConfig, Mount, MountType,
+};
+use skep_common::blocking::in_place;
+use skep_docker::engine::EngineError;
+use skep_docker::engine::backups::service_of;
+use skep_docker::engine::create::Creation;
+use skep_orchestrator::volume::bind_mounts::is_within;
+use skep_storage::backups::VolumeDir;
+use tokio::time::{Instant, sleep};
+
+use super::client::Work;
+use super::job::Job;
+use crate::error::VolumeError;
+use crate::local::hazard::leads_through_link;
+
+/// A container without a health check passes if it runs for this long.
+const WITHOUT_CHECK: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub fn container_name(job_id: &str) -> String {
+    format!("skep-volume-test-{job_id}")
+}
+
+pub async fn run(job: &Job) -> Result<String, VolumeError> {
+    let (requested, engine, mut volumes) = (job.item().job, &job.store.engine, Vec::new());
+    let name = container_name(&requested.id);
+    engine.remove(&name).await?;
+    for volume in requested.volumes {
+        let found = job.store.readable(&volume).await?.filter(|found| found.is_local);
+        let found =
+            found.ok_or_else(|| VolumeError::permanent(format!("there is no local volume {volume}")))?;
+        volumes.push((volume, found.live));
+    }
+    let mut tasks = engine
+        .writers(
+            volumes
+                .iter()
+                .map(|(_, live)| live.clone())
+                .collect::<Vec<PathBuf>>(),
+        )
+        .await?;
+    tasks.retain(|container| service_of(container).is_some());
+    tasks.sort_by(|one, other| service_of(one).cmp(&service_of(other)));
+    tasks.dedup_by(|one, other| service_of(one) == service_of(other));
+    if tasks.is_empty() {
+        return Err(VolumeError::permanent(
+            "no task runs on the volume, so there is no container to take as a model",
+        ));
+    }
+    job.say("fetching the backup");
+    let dirs = job.scratch.begin(&volumes).await?;
+    job.work::<()>(Work::Fetch {
+        id: requested.backup,
+        dirs: dirs.clone(),
+    })
+    .await?;
+    let mut results = Vec::new();
+    for task in tasks {
+        let image = task
+            .config
+            .as_ref()
+            .and_then(|config| config.image.as_ref()?.split('@').next())
+            .unwrap_or_default()
+            .to_string();
+        job.say(&format!("starting {image} on the backup"));
+        let body = in_place(|| body(task, &dirs))?;
+        engine
+            .create(Creation {
+                name: name.clone(),
+                body,
+                connect: Vec::new(),
+            })
+            .await?;
+        engine.start(&name).await?;
+        let verdict = watch(|| engine.inspect(&name)).await?;
+        let log = engine
+            .last_lines(&name)
+            .await
+            .unwrap_or_else(|error| error.to_string());
+        engine.remove(&name).await?;
+        match verdict {
+            Ok(text) => results.push(format!("{image} {text}")),
+            Err(text) => {
+                return Err(VolumeError::permanent(format!(
+                    "{image} {text}. Its last lines:\n{log}"
+                )));
+            }
+        }
+    }
+    Ok(format!("passed: {}", results.join("; ")))
+}
+
+/// Says what the container did. The inner error means that the test has failed.
+async fn watch<F>(inspect: impl Fn() -> F) -> Result<Result<String, String>, VolumeError>
+where
+    F: Future<Output = Result<ContainerInspectResponse, EngineError>>,
+{
+    let began = Instant::now();
+    loop {
+        let state = inspect().await?.state.unwrap_or_default();
+        match state.health.and_then(|health| health.status) {
+            _ if state.running != Some(true) => {
+                return Ok(Err(format!(
+                    "ended with the exit code {} on the backup",
+                    state.exit_code.unwrap_or(0)
+                )));
+            }
+            Some(HealthStatusEnum::HEALTHY) => return Ok(Ok("became healthy on the backup".to_string())),
+            Some(HealthStatusEnum::STARTING) if began.elapsed() < START_TIMEOUT => {}
+            Some(HealthStatusEnum::STARTING | HealthStatusEnum::UNHEALTHY) => {
+                return Ok(Err("did not become healthy on the backup".to_string()));
+            }
+            _ if began.elapsed() >= WITHOUT_CHECK => {
+                return Ok(Ok(format!(
+                    "ran for {} s on the backup (it has no health check)",
+                    WITHOUT_CHECK.as_secs()
+                )));
+            }
+            _ => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The task's container without its labels, networks, ports, devices and added capabilities.
+fn body(task: ContainerInspectResponse, dirs: &[VolumeDir]) -> Result<ContainerCreateBody, VolumeError> {
+    let (config, host) = (
+        task.config.unwrap_or_default(),
+        task.host_config.unwrap_or_default(),
+    );
+    let mounts = host
+        .mounts
+        .into_iter()
+        .flatten()
+        .filter_map(|mount| replaced(mount, dirs).transpose());
+    let host_config = HostConfig {
+        mounts: Some(mounts.collect::<Result<_, _>>()?),
+        network_mode: Some("none".to_string()),
+        cap_drop: host.cap_drop,
+        group_add: host.group_add,
+        init: host.init,
+        memory: host.memory,
+        nano_cpus: host.nano_cpus,
+        pids_limit: host.pids_limit,
+        readonly_rootfs: host.readonly_rootfs,
+        security_opt: host.security_opt,
+        shm_size: host.shm_size,
+        ulimits: host.ulimits,
+        ..HostConfig::default()
+    };
+    Ok(ContainerCreateBody {
+        image: task.image,
+        entrypoint: config.entrypoint,
+        cmd: config.cmd,
+        env: config.env,
+        user: config.user,
+        working_dir: config.working_dir,
+        hostname: config.hostname.clone(),
+        healthcheck: config.healthcheck,
+        tty: config.tty,
+        open_stdin: config.open_stdin,
+        labels: Some(HashMap::from([(
+            "skep.volume.test".to_string(),
+            "true".to_string(),
+        )])),
+        host_config: Some(HostConfig {
+            // Without a network, the container could not resolve its own name.
+            extra_hosts: config.hostname.map(|name| vec![format!("{name}:127.0.0.1")]),
+            ..host_config
+        }),
+        ..ContainerCreateBody::default()
+    })
+}
+
+/// What the test mounts in place of a mount of the task. Files of the host, such as secrets, and folders that the task only reads are
+/// mounted read-only. Sockets and devices are left out. Everything else is a copy from the backup, or empty.
+fn replaced(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeError> {
+    let source = mount.source.clone().unwrap_or_default();
+    let empty = Mount {
+        target: mount.target.clone(),
+        typ: Some(MountType::TMPFS),
+        ..Mount::default()
+    };
+    if let Some(dir) = dirs.iter().find(|dir| is_within(&source, &dir.volume)) {
+        let subpath = mount
+            .volume_options
+            .and_then(|options| options.subpath)
+            .unwrap_or_default();
+        let inside = format!("{}/{subpath}", &source[dir.volume.len()..]);
+        if inside.split('/').any(|name| name == "..") || leads_through_link(&dir.folder, &inside)? {
+            return Err(VolumeError::permanent(format!(
+                "the task mounts {source}, which leads through a symbolic link in the backup"
+            )));
+        }
+        let source = Some(dir.folder.join(inside.trim_matches('/')).display().to_string());
+        return Ok(Some(Mount {
+            source,
+            typ: Some(MountType::BIND),
+            read_only: mount.read_only,
+            ..empty
+        }));
+    }
+    // A socket can be used through a read-only mount.
+    let may_have_sockets = ["/run", "/var/run"]
+        .iter()
+        .any(|run| Path::new(&source).starts_with(run) || Path::new(run).starts_with(&source));
+    let (path, is_read_only) = (Path::new(&source), mount.read_only == Some(true));
+    Ok(match mount.typ {
+        Some(MountType::TMPFS) => Some(mount),
+        Some(MountType::BIND) if path.is_file() || path.is_dir() && is_read_only && !may_have_sockets => {
+            Some(Mount {
+                read_only: Some(true),
+                ..mount
+            })
+        }
+        Some(MountType::BIND) if !path.is_dir() => None,
+        _ => Some(empty),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a container passes that runs for `lifetime_s`, and after how many seconds that is decided.
+    async fn verdict(health: &str, lifetime_s: u64) -> (bool, u64) {
+        let start = Instant::now();
+        let inspect = || async {
+            let is_running = start.elapsed().as_secs() < lifetime_s;
+            let json = serde_json::json!({"State": {"Running": is_running, "Health": {"Status": health}}});
+            Ok(serde_json::from_value(json).unwrap())
+        };
+        (watch(inspect).await.unwrap().is_ok(), start.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_must_become_healthy_or_keep_running() {
+        assert_eq!(verdict("healthy", 5).await, (true, 0));
+        assert_eq!(verdict("unhealthy", 5).await, (false, 0));
+        assert_eq!(verdict("starting", 3600).await, (false, 900));
+        assert_eq!(verdict("none", 3600).await, (true, 10));
+        assert_eq!(verdict("none", 9).await, (false, 9));
+    }
+
+    #[test]
+    fn a_test_can_write_to_nothing_of_the_host_or_the_task() {
+        let copy = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", copy.path().join("link")).unwrap();
+        let dirs = ["db", "/srv/db"].map(|volume| VolumeDir {
+            volume: volume.to_string(),
+            folder: copy.path().to_path_buf(),
+        });
+        let replace = |typ, source: &str, is_read_only| {
+            let mount = Mount {
+                typ: Some(typ),
+                source: Some(source.to_string()),
+                read_only: Some(is_read_only),
+                ..Mount::default()
+            };
+            replaced(mount, &dirs).map(|found| {
+                found.map(|mount| (mount.source.map(PathBuf::from), mount.read_only == Some(true)))
+            })
+        };
+        let mounted = |path: &Path, is_read_only| Ok(Some((Some(path.to_path_buf()), is_read_only)));
+        assert_eq!(
+            replace(MountType::VOLUME, "db", false),
+            mounted(copy.path(), false)
+        );
+        assert_eq!(
+            replace(MountType::BIND, "/srv/db/log", false),
+            mounted(&copy.path().join("log"), false)
+        );
+        assert!(replace(MountType::BIND, "/srv/db/link", false).is_err());
+        assert_eq!(
+            replace(MountType::BIND, "/etc/passwd", false),
+            mounted(Path::new("/etc/passwd"), true)
+        );
+        assert_eq!(
+            replace(MountType::BIND, "/etc", true),
+            mounted(Path::new("/etc"), true)
+        );
+        assert_eq!(replace(MountType::BIND, "/dev/null", true), Ok(None));
+        for (typ, source, is_read_only) in [
+            (MountType::VOLUME, "other", false),
+            (MountType::BIND, "/etc", false),
+            (MountType::BIND, "/", true),
+        ] {
+            assert_eq!(
+                replace(typ, source, is_read_only),
+                Ok(Some((None, false))),
+                "{source}"
+            );
+        }
+    }
+}

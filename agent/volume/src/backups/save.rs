@@ -1,0 +1,287 @@
+//! Makes one backup. Runs the dumps, copies the volumes into folders beside them, and freezes the containers for the last pass of that
+//! copy. Then stores the copy in the repository, while the containers run again. Decides how long the freeze may take.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bollard::models::{ContainerInspectResponse, HealthConfig};
+use futures_util::future::{join_all, try_join_all};
+use skep_common::blocking::in_place;
+use skep_docker::engine::backups::{hidden_volume, service_of};
+use skep_orchestrator::volume::backups::labels::{BEFORE, PAUSE};
+use skep_storage::backups::{Backup, Identity, VolumeDir};
+use skep_storage::worker::Sender;
+use skep_storage::{Error, Options, Progress};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::client::Work;
+use super::job::Job;
+use crate::error::{VolumeError, ensure_complete};
+use crate::freezer::freezer_files_of;
+use crate::local::paths::transfer_path;
+use crate::local::verify::{note_backup, verify};
+use crate::process::TRANSFER;
+
+/// The default of the label `skep.volume.pause`.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// A health check never lowers the limit below this.
+const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
+const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How often the copy is made if a program that is not frozen writes during the last pass, such as a task that has just started.
+const ATTEMPTS: usize = 3;
+const PROGRESS: Duration = Duration::from_secs(2);
+
+pub async fn run(job: &Job) -> Result<String, VolumeError> {
+    let (item, volumes) = (job.item(), local_volumes(job).await?);
+    let mut records = Vec::new();
+    for (name, _) in &volumes {
+        records.push(verify(&job.store, &job.context, name).await?);
+    }
+    // No task is frozen for a backup that cannot be stored.
+    job.say("opening the repository");
+    job.work::<Vec<Backup>>(Work::List).await?;
+    let dumped = dump(job, &volumes).await;
+    let folders: Vec<PathBuf> = volumes.iter().map(|(_, live)| live.clone()).collect();
+    let containers = writers(job, &volumes).await?;
+    let hidden = containers
+        .iter()
+        .find_map(|container| hidden_volume(container, &folders));
+    job.say("copying the data on its node");
+    let dirs = job.scratch.begin(&volumes).await?;
+    let mut copied = copy(job, &volumes, &dirs).await;
+    for _ in 1..ATTEMPTS {
+        if copied.as_ref().is_err_and(|error| error.is_transient) {
+            copied = copy(job, &volumes, &dirs).await;
+        }
+    }
+    let (at, pause) = copied?;
+    let mut identities = Vec::new();
+    for record in records {
+        let marker = note_backup(&job.store, &record, item.job.number).await?;
+        identities.push(Identity {
+            name: marker.name,
+            id: marker.id,
+            generation: marker.generation,
+            backup_number: marker.backup_number,
+            users: record.users,
+        });
+    }
+    job.say("storing the backup");
+    let backup = Backup {
+        at,
+        node: item.node_name,
+        identities,
+        swarm: job.context.cluster_id.clone(),
+        ..Backup::default()
+    };
+    let backup: Backup = job.work(Work::Save { backup, dirs }).await?;
+    job.report
+        .send_modify(|report| report.status.backup.clone_from(&backup.id));
+    let (id, [size, added]) = (
+        backup.short_id(),
+        [backup.bytes, backup.added_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20)),
+    );
+    dumped.map_err(|error| {
+        VolumeError::permanent(format!(
+            "backup {id} was stored, but without a new dump: {}",
+            error.text
+        ))
+    })?;
+    if let Some(reason) = hidden {
+        return Err(VolumeError::permanent(format!(
+            "backup {id} was stored, but is incomplete: {reason}"
+        )));
+    }
+    let pause = pause.map_or("nothing was frozen".to_string(), |pause| {
+        format!("frozen for {} ms", pause.as_millis())
+    });
+    Ok(format!(
+        "backup {id} has {size:.1} MiB and added {added:.1} MiB; {pause}"
+    ))
+}
+
+/// The job's volumes with the folders of their data. A volume of a task is left out if its data is elsewhere, as on NFS.
+async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
+    let (store, mut volumes) = (&job.store, Vec::new());
+    for volume in job.item().job.volumes {
+        let found = store.readable(&volume).await?;
+        let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
+        if found.is_local {
+            volumes.push((volume, found.live));
+        }
+    }
+    match volumes.is_empty() {
+        true => Err(VolumeError::permanent(
+            "the volume has a driver or options that keep its data elsewhere",
+        )),
+        false => Ok(volumes),
+    }
+}
+
+async fn writers(
+    job: &Job,
+    volumes: &[(String, PathBuf)],
+) -> Result<Vec<ContainerInspectResponse>, VolumeError> {
+    Ok(job
+        .store
+        .engine
+        .writers(volumes.iter().map(|(_, live)| live.clone()).collect())
+        .await?)
+}
+
+/// Runs the command of the label `skep.volume.before` in each task that writes to the volumes.
+async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeError> {
+    let commands = job.item().before;
+    for container in writers(job, volumes).await? {
+        let (Some(command), Some(id)) = (
+            service_of(&container).and_then(|id| commands.get(id)),
+            &container.id,
+        ) else {
+            continue;
+        };
+        job.say(&format!("running {BEFORE}"));
+        let late = |_| {
+            VolumeError::permanent(format!(
+                "{BEFORE} took more than {} h",
+                DUMP_TIMEOUT.as_secs() / 3600
+            ))
+        };
+        let (code, errors) = timeout(DUMP_TIMEOUT, job.store.engine.run_inside(id, command))
+            .await
+            .map_err(late)??;
+        if code != 0 {
+            return Err(VolumeError::permanent(format!(
+                "{BEFORE} ended with the exit code {code}: {errors}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Makes the volumes' folders a consistent snapshot. Returns its time, and for how long containers were frozen.
+async fn copy(
+    job: &Job,
+    volumes: &[(String, PathBuf)],
+    dirs: &[VolumeDir],
+) -> Result<(i64, Option<Duration>), VolumeError> {
+    let options = Options {
+        is_durable: false,
+        ..Options::default()
+    };
+    let (mut starts, mut receivers, mut counters) = (Vec::new(), Vec::new(), Vec::new());
+    for ((volume, live), dir) in volumes.iter().zip(dirs) {
+        let ((near, far), (progress, counter)) =
+            (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
+        let folder = in_place(|| transfer_path(volume, live))?;
+        starts.push(TRANSFER.start_sender(near, folder, options, progress));
+        receivers.push(TRANSFER.receive(far, dir.folder.clone(), options));
+        counters.push(counter);
+    }
+    let sending = async {
+        let mut senders = try_join_all(starts).await?;
+        let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
+        ensure_complete(&try_join_all(passes).await?)?;
+        // A small volume has changed while a large one was copied.
+        if senders.len() > 1 {
+            let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
+            try_join_all(passes).await?;
+        }
+        last_pass(job, volumes, senders).await
+    };
+    let counting = async {
+        loop {
+            sleep(PROGRESS).await;
+            job.count(counters.iter().map(|counter| counter.borrow().sent).sum());
+        }
+    };
+    let (sent, received) = tokio::select! {
+        both = async { tokio::join!(sending, join_all(receivers)) } => both,
+        never = counting => never,
+    };
+    if received
+        .iter()
+        .any(|result| matches!(result, Err(Error::Full { .. })))
+    {
+        return Err(VolumeError::permanent(
+            "the node's disk has no room for the copy of the data that a backup needs while it runs",
+        ));
+    }
+    let snapshot = sent?;
+    received.into_iter().collect::<Result<(), Error>>()?;
+    Ok(snapshot)
+}
+
+async fn last_pass(
+    job: &Job,
+    volumes: &[(String, PathBuf)],
+    senders: Vec<Sender>,
+) -> Result<(i64, Option<Duration>), VolumeError> {
+    let containers = writers(job, volumes).await?;
+    let checks = containers
+        .iter()
+        .filter_map(|container| container.config.as_ref()?.healthcheck.as_ref());
+    let mut limit = checks.filter_map(tolerance).fold(MAX_PAUSE, Duration::min);
+    let freezer_files = freezer_files_of(&containers)?;
+    if let Ok(nanos @ 1..) = u64::try_from(job.item().max_pause) {
+        limit = Duration::from_nanos(nanos);
+    }
+    let pass = async {
+        let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
+        match try_join_all(passes).await {
+            Err(error @ Error::StillWritten { .. }) => Err(VolumeError::transient(error.to_string())),
+            passes => ensure_complete(&passes?),
+        }
+    };
+    let at = job.clock.now();
+    if freezer_files.is_empty() {
+        return pass.await.map(|()| (at, None));
+    }
+    match job.freezer.while_frozen(&freezer_files, limit, pass).await? {
+        Some(pause) => Ok((at, Some(pause))),
+        None => Err(VolumeError::permanent(format!(
+            "the task was thawed before the last changes were copied. It may be frozen for {limit:?}: allow more with the label {PAUSE}"
+        ))),
+    }
+}
+
+/// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen. Docker's defaults are
+/// 30 s and 3 retries.
+fn tolerance(check: &HealthConfig) -> Option<Duration> {
+    let is_on = check.test.as_ref()?.first().is_some_and(|word| word != "NONE");
+    let positive = |value: Option<i64>| {
+        value
+            .and_then(|value| u64::try_from(value).ok())
+            .filter(|value| *value > 0)
+    };
+    let (interval, retries) = (
+        positive(check.interval).unwrap_or(30_000_000_000),
+        positive(check.retries).unwrap_or(3),
+    );
+    is_on.then(|| Duration::from_nanos(interval.saturating_mul(retries - 1)).max(MIN_PAUSE_LIMIT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_freeze_is_too_short_for_all_retries_of_a_health_check() {
+        let seconds = |word: &str, interval_s: i64, retries: i64| {
+            let check = HealthConfig {
+                test: Some(vec![word.to_string()]),
+                interval: Some(interval_s * 1_000_000_000),
+                retries: Some(retries),
+                ..HealthConfig::default()
+            };
+            tolerance(&check).map(|time| time.as_secs())
+        };
+        let all = [
+            seconds("CMD", 0, 0),
+            seconds("CMD", 2, 3),
+            seconds("CMD", 5, 1),
+            seconds("NONE", 1, 1),
+        ];
+        assert_eq!(all, [Some(60), Some(4), Some(1), None]);
+    }
+}

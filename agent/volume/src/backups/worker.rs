@@ -1,0 +1,85 @@
+//! `skep volume work`: the process that reads and writes the repository for the agent. `client.rs` starts it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use prost::Message;
+use serde_json::{Value, json};
+use skep_common::blocking::blocking;
+use skep_model::RepositoryItem;
+use skep_storage::backups::{Activity, FolderStorage, Repository, Storage};
+use skep_storage::worker::{Channel, serve};
+use skep_storage::{Error, Options};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+use super::client::{Work, WorkRequest};
+use super::s3::S3;
+
+/// Each report of progress becomes an entry in the Raft log.
+const PROGRESS: Duration = Duration::from_secs(2);
+
+/// # Errors
+/// The agent has not started this process.
+pub async fn run() -> anyhow::Result<()> {
+    serve(handle).await?;
+    // A return would wait for work that cannot be cancelled.
+    std::process::exit(0)
+}
+
+async fn handle(channel: &mut Channel) -> Result<(), Error> {
+    let WorkRequest { repository, work } = channel.request().await?;
+    let repository =
+        RepositoryItem::decode(repository.as_slice()).map_err(|error| Error::Backup(error.to_string()))?;
+    let (activity, runtime) = (Arc::new(Activity::default()), Handle::current());
+    let counters = activity.clone();
+    let mut working = std::pin::pin!(blocking(move || perform(&repository, work, activity, runtime)));
+    let mut steps = 0;
+    loop {
+        match timeout(PROGRESS, &mut working).await {
+            Ok(result) => return channel.respond(result?).await,
+            Err(_) if counters.steps.load(Ordering::Relaxed) == steps => {}
+            Err(_) => {
+                steps = counters.steps.load(Ordering::Relaxed);
+                channel.report(counters.bytes.load(Ordering::Relaxed)).await?;
+            }
+        }
+    }
+}
+
+fn perform(
+    item: &RepositoryItem,
+    work: Work,
+    activity: Arc<Activity>,
+    runtime: Handle,
+) -> Result<Value, Error> {
+    let storage: Box<dyn Storage> = match item.location.starts_with('/') {
+        true => Box::new(FolderStorage(item.location.clone().into())),
+        false => Box::new(S3::new(item, runtime).map_err(Error::Backup)?),
+    };
+    let repository = match &work {
+        Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),
+        Work::Connect {
+            password: Some(password),
+        } => match Repository::exists(&*storage)? {
+            true => Repository::with_password(storage, password, activity)?,
+            false => Repository::create(storage, password, activity)?,
+        },
+        _ => Repository::with_key(storage, &item.master_key, activity)?,
+    };
+    Ok(match work {
+        Work::Exists => json!(true),
+        Work::Connect { .. } => json!((repository.master_key(), repository.may_remove()?)),
+        Work::AddPassword { password } => repository.add_password(&password).map(|()| Value::Null)?,
+        Work::List => json!(repository.backups()?),
+        Work::Save { backup, dirs } => json!(repository.save(&backup, &dirs)?),
+        Work::Fetch { id, dirs } => repository
+            .fetch(&id, &dirs, Options::default().keep_free)
+            .map(|()| Value::Null)?,
+        Work::Prune { swarm, now, keep } if repository.may_remove()? => {
+            json!(repository.prune(&swarm, now, &keep)?)
+        }
+        Work::Prune { .. } => Value::Null,
+    })
+}

@@ -1,0 +1,35 @@
+//! What the volume controllers need from their node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_docker::engine::Engine;
+use skep_manager::{Clock, Identity, Manager, NodeClient, VisitOrder};
+use skep_model::desired::{Desired, Statuses};
+use tokio::sync::{Mutex, broadcast, watch};
+use tokio_util::task::TaskTracker;
+
+/// The settings and channels of a node that is in a swarm. The controllers only read the channels.
+#[derive(Clone)]
+pub struct NodeContext {
+    pub node_id: String,
+    pub cluster_id: String,
+    /// The node's routable address, without a port.
+    pub address: String,
+    pub state_dir: PathBuf,
+    pub run_dir: PathBuf,
+    pub engine: Engine,
+    pub clock: Clock,
+    pub client: Arc<NodeClient>,
+    pub identity: watch::Receiver<Identity>,
+    /// The node's own manager, while it has one.
+    pub manager: watch::Receiver<Option<Arc<Manager>>>,
+    pub desired: watch::Receiver<Desired>,
+    pub statuses: watch::Receiver<Statuses>,
+    /// Requests to fetch a relayed connection from a manager. The listener subscribes to them while it runs.
+    pub relays: broadcast::Sender<VisitOrder>,
+    /// Held during each freeze, because the end of one freeze would thaw the containers of another.
+    pub freezing: Arc<Mutex<()>>,
+    /// Tracks writes to the state directory. A node that leaves waits for them before it empties the directory.
+    pub writes: TaskTracker,
+}

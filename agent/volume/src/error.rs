@@ -1,0 +1,131 @@
+//! The error of a step in a move or a backup, and the steps that both nodes share: giving up, and cleaning up until that succeeds.
+
+use std::time::Duration;
+
+use skep_common::FileError;
+use skep_docker::engine::EngineError;
+use skep_host::causes::chain;
+use skep_model::{MoveItem, MoveStatus};
+use skep_storage::Pass;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How long a node tries again after transient errors, such as a broken connection. An agent restarts well within this time.
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two tries.
+pub const RETRY_DELAY: Duration = Duration::from_secs(1);
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeError {
+    /// For users.
+    pub text: String,
+    /// Another try may succeed although nobody has repaired anything.
+    pub is_transient: bool,
+}
+
+impl VolumeError {
+    pub fn permanent(text: impl Into<String>) -> VolumeError {
+        let text = text.into();
+        VolumeError {
+            text,
+            is_transient: false,
+        }
+    }
+
+    pub fn transient(text: impl Into<String>) -> VolumeError {
+        let text = text.into();
+        VolumeError {
+            text,
+            is_transient: true,
+        }
+    }
+}
+
+impl From<EngineError> for VolumeError {
+    fn from(error: EngineError) -> VolumeError {
+        VolumeError {
+            is_transient: error.status().is_none(),
+            text: chain(&error),
+        }
+    }
+}
+
+impl From<FileError> for VolumeError {
+    fn from(error: FileError) -> VolumeError {
+        VolumeError::permanent(chain(&error))
+    }
+}
+
+impl From<skep_storage::Error> for VolumeError {
+    fn from(error: skep_storage::Error) -> VolumeError {
+        VolumeError {
+            is_transient: error.is_transient(),
+            text: error.to_string(),
+        }
+    }
+}
+
+/// The copy leaves out what is mounted inside a folder. A move or a backup must not.
+pub fn ensure_complete(passes: &[Pass]) -> Result<(), VolumeError> {
+    match passes.iter().flat_map(|pass| &pass.mounts).next() {
+        Some(mount) => Err(VolumeError::permanent(format!(
+            "another file system is mounted at {mount} inside the data"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Waits until the item meets a condition. Never ends if the item is gone, because the item's task is then being dropped.
+pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
+    if item.clone().wait_for(condition).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Runs `work` until the leader has decided the move. If `work` fails, the managers are told, and the leader then ends the move.
+pub async fn until_decided(
+    item: &watch::Receiver<MoveItem>,
+    status: &watch::Sender<MoveStatus>,
+    work: impl Future<Output = Result<(), VolumeError>>,
+) {
+    let working = async {
+        if let Err(error) = work.await {
+            tracing::warn!(error = error.text, "giving up a move of volumes");
+            status.send_modify(|status| status.error = error.text);
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = until(item, |item| item.phase().is_decided()) => {}
+        () = working => {}
+    }
+}
+
+/// Repeats `step` until it succeeds. Until then, the scheduler keeps the volumes' tasks off this node. `step` returns the names of the
+/// retained data.
+pub async fn clean_up<F>(status: &watch::Sender<MoveStatus>, step: impl Fn() -> F)
+where
+    F: Future<Output = Result<Vec<String>, VolumeError>>,
+{
+    loop {
+        match step().await {
+            Ok(kept) => {
+                tracing::info!(?kept, "cleaned up after a move of volumes");
+                return status.send_modify(|status| {
+                    (status.is_done, status.kept, status.error) = (true, kept, String::new());
+                });
+            }
+            Err(error) => {
+                let note = |status: &mut MoveStatus| {
+                    std::mem::replace(&mut status.error, error.text.clone()) != error.text
+                };
+                if status.send_if_modified(note) {
+                    tracing::warn!(error = error.text, "cannot clean up after a move of volumes");
+                }
+            }
+        }
+        sleep(CLEANUP_RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,257 @@
+//! Freezes containers briefly with the kernel's cgroup freezer. `docker pause` is not used, because the Engine then reports the
+//! container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only the Engine could thaw it.
+//!
+//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. The guard thaws when the agent
+//! is done or gone, and when the time is over. The agent thaws if the guard dies. If both die, a note tells the next agent what to thaw.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::models::ContainerInspectResponse;
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use skep_common::blocking::in_place;
+use skep_common::{FileContext, disk, if_found};
+use skep_host::causes::chain;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::process::own_command;
+
+/// In the agent's run directory, which a reboot empties.
+const NOTE: &str = "frozen";
+/// The names of the file that freezes a group, in version 1 and in version 2 of cgroups.
+const FIRST: &str = "freezer.state";
+const SECOND: &str = "cgroup.freeze";
+/// The guard may need this long to start and to end.
+const GUARD_TIME: Duration = Duration::from_secs(5);
+
+/// The file that freezes a container with all of its processes. `None`: the container has ended.
+fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, VolumeError> {
+    let path = PathBuf::from(format!("/proc/{pid}/cgroup"));
+    let Some(groups) = if_found(fs::read_to_string(&path)).on_file("read", &path)? else {
+        return Ok(None);
+    };
+    let mounts = skep_host::io::cgroup::mounts();
+    let found = [("freezer", FIRST), ("", SECOND)]
+        .into_iter()
+        .find_map(|(controller, file)| {
+            let own = skep_host::core::cgroup::folder(&mounts, &groups, controller)?;
+            // The first process may have moved into a group below the container's. A group without the id may hold other programs.
+            let is_container = |group: &&Path| {
+                group
+                    .file_name()
+                    .is_some_and(|name| name.to_string_lossy().contains(container_id))
+            };
+            Some(own.ancestors().filter(is_container).last()?.join(file))
+        });
+    let missing = || VolumeError::permanent("the kernel has no freezer for the task's container");
+    found.map(Some).ok_or_else(missing)
+}
+
+/// The files that freeze these containers. A container that a user has paused is left out, because it must stay paused.
+pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<PathBuf>, VolumeError> {
+    let mut freezer_files = Vec::new();
+    for ContainerInspectResponse { id, state, .. } in containers {
+        if let (Some(id), Some(state)) = (id, state.as_ref().filter(|state| state.paused != Some(true))) {
+            freezer_files.extend(in_place(|| freezer_file_of(id, state.pid.unwrap_or(0)))?);
+        }
+    }
+    Ok(freezer_files)
+}
+
+/// Kills all processes of a group, so that none of them runs again even if the group is frozen now.
+pub fn kill(freezer_file: &Path) -> io::Result<()> {
+    set(freezer_file, true)?;
+    let mut groups = Vec::from_iter(freezer_file.parent().map(Path::to_path_buf));
+    while let Some(group) = groups.pop() {
+        groups.extend(
+            if_found(disk::list(&group))?
+                .into_iter()
+                .flatten()
+                .filter(|path| path.is_dir()),
+        );
+        let pids = if_found(fs::read_to_string(group.join("cgroup.procs")))?.unwrap_or_default();
+        for pid in pids
+            .lines()
+            .filter_map(|pid| pid.parse().ok())
+            .filter(|pid| *pid > 0)
+        {
+            match nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL) {
+                Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+    }
+    // With version 1 of cgroups, a frozen process ends only when it is thawed.
+    set(freezer_file, false)
+}
+
+/// A group that is gone is no error.
+pub fn set(freezer_file: &Path, is_frozen: bool) -> io::Result<()> {
+    let words = if freezer_file.ends_with(FIRST) {
+        ["THAWED", "FROZEN"]
+    } else {
+        ["0", "1"]
+    };
+    let file = if_found(OpenOptions::new().write(true).open(freezer_file))?;
+    file.map_or(Ok(()), |mut file| {
+        file.write_all(words[usize::from(is_frozen)].as_bytes())
+    })
+}
+
+/// Whether all processes of the group have stopped.
+fn is_frozen(freezer_file: &Path) -> io::Result<bool> {
+    let (file, line) = match freezer_file.ends_with(FIRST) {
+        true => (freezer_file.to_path_buf(), "FROZEN"),
+        false => (freezer_file.with_file_name("cgroup.events"), "frozen 1"),
+    };
+    Ok(if_found(fs::read_to_string(file))?.is_none_or(|text| text.lines().any(|found| found == line)))
+}
+
+/// Tries all freezer files, and returns the first error.
+fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
+    let results: Vec<_> = freezer_files
+        .iter()
+        .map(|freezer_file| set(freezer_file, false))
+        .collect();
+    results.into_iter().collect()
+}
+
+/// Thaws what the note names, and removes the note. The agent also calls this when it starts.
+pub fn thaw_noted(run_dir: &Path) {
+    let note = run_dir.join(NOTE);
+    let thawed = if_found(fs::read_to_string(&note)).and_then(|text| match text {
+        Some(text) => {
+            thaw(&text.lines().map(PathBuf::from).collect::<Vec<_>>()).and_then(|()| fs::remove_file(&note))
+        }
+        None => Ok(()),
+    });
+    if let Err(error) = thawed {
+        tracing::error!(error = %chain(&error), note = %note.display(), "cannot thaw the containers that a backup or a copy has frozen");
+    }
+}
+
+struct ThawOnDrop<'a>(&'a Path);
+
+impl Drop for ThawOnDrop<'_> {
+    fn drop(&mut self) {
+        thaw_noted(self.0);
+    }
+}
+
+/// Makes the freezes of one node, one at a time.
+pub struct Freezer {
+    run_dir: PathBuf,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Freezer {
+    pub fn new(context: &NodeContext) -> Freezer {
+        let (run_dir, turn) = (context.run_dir.clone(), context.freezing.clone());
+        Freezer { run_dir, turn }
+    }
+
+    /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were thawed before the work was done.
+    pub async fn while_frozen(
+        &self,
+        freezer_files: &[PathBuf],
+        limit: Duration,
+        work: impl Future<Output = Result<(), VolumeError>>,
+    ) -> Result<Option<Duration>, VolumeError> {
+        let _turn = self.turn.lock().await;
+        // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be thawed.
+        let running = freezer_files
+            .iter()
+            .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false));
+        match running.cloned().collect::<Vec<_>>().as_slice() {
+            [] => work.await.map(|()| Some(Duration::ZERO)),
+            running => with_guard(&self.run_dir, running, limit, work).await,
+        }
+    }
+}
+
+async fn with_guard(
+    run_dir: &Path,
+    freezer_files: &[PathBuf],
+    limit: Duration,
+    work: impl Future<Output = Result<(), VolumeError>>,
+) -> Result<Option<Duration>, VolumeError> {
+    let (note, lines) = (
+        run_dir.join(NOTE),
+        freezer_files
+            .iter()
+            .map(|freezer_file| format!("{}\n", freezer_file.display())),
+    );
+    disk::replace_unsynced(&note, lines.collect::<String>().as_bytes()).on_file("write", &note)?;
+    let _thaw = ThawOnDrop(run_dir);
+    let broken = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
+    let mut guard = own_command("freeze")
+        .arg(limit.as_millis().to_string())
+        .args(freezer_files)
+        .spawn()
+        .map_err(broken)?;
+    let (input, output) = (guard.stdin.take(), guard.stdout.take());
+    let mut lines = BufReader::new(output.ok_or_else(|| broken(io::ErrorKind::BrokenPipe.into()))?).lines();
+    let frozen = async {
+        match lines.next_line().await.map_err(broken)?.as_deref() {
+            Some("frozen") => {}
+            Some(reason) => return Err(broken(io::Error::other(reason))),
+            None => return Ok(None),
+        }
+        let began = Instant::now();
+        tokio::select! {
+            done = work => done?,
+            _ = guard.wait() => return Ok(None),
+        }
+        drop(input);
+        Ok(guard
+            .wait()
+            .await
+            .map_err(broken)?
+            .success()
+            .then(|| began.elapsed()))
+    };
+    timeout(limit + GUARD_TIME, frozen).await.unwrap_or(Ok(None))
+}
+
+/// `skep volume freeze`: the guard. Its exit code is 0 only if the containers stayed frozen until its input ended.
+///
+/// # Errors
+/// The guard cannot watch for signals. Nothing was frozen then.
+pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let freeze = async {
+        freezer_files
+            .iter()
+            .try_for_each(|freezer_file| set(freezer_file, true))?;
+        for freezer_file in freezer_files {
+            while !is_frozen(freezer_file)? {
+                sleep(Duration::from_millis(1)).await;
+            }
+        }
+        writeln!(io::stdout(), "frozen")?;
+        std::future::pending::<io::Result<()>>().await
+    };
+    let (mut input, mut byte) = (tokio::io::stdin(), [0]);
+    let (is_in_time, failure) = tokio::select! {
+        failed = freeze => (false, failed.err()),
+        _ = input.read(&mut byte) => (true, None),
+        () = sleep(limit) => (false, None),
+        _ = terminate.recv() => (false, None),
+        _ = interrupt.recv() => (false, None),
+    };
+    // If this fails, the agent tries again and logs the error.
+    let is_thawed = thaw(freezer_files).is_ok();
+    if let Some(error) = failure {
+        drop(writeln!(io::stdout(), "{error}"));
+    }
+    // A return would wait for the thread that reads the input.
+    std::process::exit(i32::from(!(is_in_time && is_thawed)))
+}

@@ -1,0 +1,202 @@
+//! The identity of this node's volumes. The managers' rules are in `swarm/src/core/volume_records.rs`. This file tells the managers
+//! which data the node has.
+//!
+//! - `marker.rs` stores a volume's id and generation beside its data, and `verify.rs` compares them with the managers' record.
+//! - `prepare.rs` gives a task's volumes their data before the task starts.
+//! - `requests.rs` serves `skep volume choose` on a manager.
+
+pub mod prepare;
+pub mod requests;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_common::blocking::blocking;
+use skep_host::causes::chain;
+use skep_model::desired::{Desired, Statuses};
+use skep_model::{Items, ReportVolumes, VolumeItem, VolumeSource, VolumeState, VolumeStatus};
+use skep_orchestrator::volume::records::node::{self, Step};
+use tokio::sync::{OnceCell, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::store::Store;
+
+/// The time between two scans while all volumes are in place.
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between two scans while a volume lacks its data. The data may return, as when a disk is mounted late.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay after an error, and while the managers' records differ from the report.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Limits the size of a report.
+const MAX_MARKERS: usize = 1024;
+
+/// The outside world of [`report_loop`].
+#[async_trait]
+trait Host: Sync {
+    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError>;
+    async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError>;
+}
+
+/// Runs while the node is in a swarm.
+pub async fn run(context: NodeContext) {
+    let (desired, statuses) = (context.desired.clone(), context.statuses.clone());
+    let node = Node {
+        store: Store::new(&context),
+        context,
+        data_root: OnceCell::new(),
+    };
+    report_loop(&node, desired, statuses).await;
+}
+
+/// A change of these values starts a scan early: the node's volumes, and the progress of the tasks that have mounts.
+#[derive(PartialEq)]
+struct Trigger {
+    is_complete: bool,
+    volumes: Vec<VolumeItem>,
+    scan: u64,
+    tasks: Vec<(String, Option<(i32, String)>)>,
+}
+
+impl Trigger {
+    fn of(desired: &Desired, statuses: &Statuses) -> Trigger {
+        let items = &desired.items;
+        let tasks = items.tasks.values();
+        let tasks = tasks.filter(|task| !items.volumes.is_empty() && !task.spec.container.mounts.is_empty());
+        let progress = |id: &String| statuses.get(id).map(|status| (status.state, status.err.clone()));
+        Trigger {
+            is_complete: desired.complete,
+            volumes: items.volumes.values().cloned().collect(),
+            scan: scan_index(items),
+            tasks: tasks.map(|task| (task.id.clone(), progress(&task.id))).collect(),
+        }
+    }
+}
+
+fn scan_index(items: &Items) -> u64 {
+    items.volume_scans.values().next().map_or(0, |scan| scan.index)
+}
+
+async fn report_loop(
+    host: &impl Host,
+    mut desired: watch::Receiver<Desired>,
+    mut statuses: watch::Receiver<Statuses>,
+) {
+    // A node without volumes has nothing to report.
+    let mut sent = ReportVolumes::default();
+    loop {
+        let now = desired.borrow_and_update().clone();
+        let trigger = Trigger::of(&now, &statuses.borrow_and_update());
+        // The items from the ledger may be out of date, so only the managers' items count.
+        let delay = match now.complete {
+            true => report(host, &now.items, &mut sent).await.unwrap_or_else(|error| {
+                tracing::debug!(error = error.text, "cannot report the node's volumes");
+                RETRY_INTERVAL
+            }),
+            false => SCAN_INTERVAL,
+        };
+        let deadline = Instant::now() + delay;
+        loop {
+            let changed = tokio::select! {
+                () = sleep_until(deadline) => break,
+                changed = desired.changed() => changed,
+                changed = statuses.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+            let now = desired.borrow_and_update().clone();
+            if Trigger::of(&now, &statuses.borrow_and_update()) != trigger {
+                break;
+            }
+        }
+    }
+}
+
+/// Sends a report unless the managers have it. Returns the time until the next scan.
+async fn report(host: &impl Host, items: &Items, sent: &mut ReportVolumes) -> Result<Duration, VolumeError> {
+    let report = host.scan(items).await?;
+    let mut states = items.volumes.values().zip(&report.statuses);
+    let is_recorded = report.scan == 0 && states.all(|(item, status)| item.state == status.state);
+    if report != *sent || !is_recorded {
+        host.send(report.clone()).await?;
+        *sent = report;
+    }
+    Ok(if !is_recorded {
+        RETRY_INTERVAL
+    } else if sent.statuses.iter().any(|status| status.state().is_unavailable()) {
+        RESCAN_INTERVAL
+    } else {
+        SCAN_INTERVAL
+    })
+}
+
+struct Node {
+    store: Store,
+    context: NodeContext,
+    data_root: OnceCell<PathBuf>,
+}
+
+impl Node {
+    /// Also marks data that a move or a restore has put in place. No task may come to do that.
+    async fn state(&self, item: &VolumeItem) -> Result<VolumeState, VolumeError> {
+        let name = &item.expected.name;
+        let disk = match crate::local::verify::inspect(&self.store, name).await? {
+            Ok(disk) => disk,
+            Err(error) => {
+                if item.state() != VolumeState::Unreadable {
+                    tracing::warn!(volume = name, error = %chain(&error), "cannot read a volume");
+                }
+                return Ok(VolumeState::Unreadable);
+            }
+        };
+        if item.source() == VolumeSource::Existing && node::step(item, &disk) == Step::Mark {
+            match crate::local::verify::mark(&self.store, item.expected.clone()).await {
+                Ok(()) => return Ok(VolumeState::InPlace),
+                Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
+            }
+        }
+        Ok(node::state(item, &disk))
+    }
+}
+
+#[async_trait]
+impl Host for Node {
+    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError> {
+        let mut statuses = Vec::new();
+        for item in items.volumes.values() {
+            statuses.push(VolumeStatus {
+                id: item.expected.id.clone(),
+                generation: item.expected.generation,
+                state: self.state(item).await? as i32,
+            });
+        }
+        let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
+        let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
+        // The states of the volumes must reach the managers even if the disk is dead.
+        let mut markers = blocking(move || crate::local::marker::all(&data_root))
+            .await
+            .unwrap_or_else(|error| {
+                tracing::warn!(error = %chain(&error), "cannot list the markers of volumes");
+                Vec::new()
+            });
+        markers.sort_by_key(|marker| !items.volumes.contains_key(&marker.name));
+        markers.truncate(MAX_MARKERS);
+        Ok(ReportVolumes {
+            node_id: String::new(),
+            scan: scan_index(items),
+            statuses,
+            markers,
+        })
+    }
+
+    async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError> {
+        let sent = self.context.client.report_volumes(report).await;
+        sent.map_err(|error| VolumeError::transient(chain(&error)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

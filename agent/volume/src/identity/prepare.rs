@@ -1,0 +1,315 @@
+//! Gives a task's volumes the data that the managers expect, before the task's container is created and before it starts. Also says
+//! when a task must wait for a restore. The reconciler calls both.
+//!
+//! Nothing is deleted: other data under a volume's name is retained. The work may be given up at any step, because its task is gone
+//! or the agent ends. The marker is written last, so the next attempt begins again. [`Preparer::sweep`] removes what was fetched.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::IgnoredAny;
+use skep_common::blocking::in_place;
+use skep_common::{FileContext, if_found};
+use skep_model::{
+    Items, Mount, RepositoryItem, TaskItem, TaskState, VolumeItem, VolumeJobPhase, VolumeMarker, VolumeSource,
+};
+use skep_orchestrator::volume::bind_mounts::is_within;
+use skep_orchestrator::volume::records::node::{Step, step};
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, sleep};
+
+use crate::backups::client::{Work, run_worker};
+use crate::backups::scratch::{Scratch, ensure_plain_mounts};
+use crate::error::VolumeError;
+use crate::local::paths::{Retained, rename};
+use crate::local::store::Store;
+use crate::local::verify::{inspect, mark};
+
+/// The pause after a download that failed. Each attempt may cost money.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// When the last download of a volume failed, and why.
+type Failure = Option<(Instant, VolumeError)>;
+
+pub struct Preparer {
+    store: Store,
+    /// Whoever works on the [`Scratch`] of a volume holds its lock. The key is the name of the scratch.
+    locks: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Failure>>>>,
+    download_ended: Notify,
+}
+
+/// Notifies when it is dropped, so also when its future is cancelled.
+struct NotifyAtEnd<'a>(&'a Notify);
+
+impl Drop for NotifyAtEnd<'_> {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}
+
+/// Why the task must not start now. The managers may assign a task just as a restore begins to swap its data.
+/// A task of a job is not stopped for a swap. The swap waits for that task, so that task must not wait for the swap.
+pub fn swap_in_the_way(items: &Items, task_id: &str) -> Option<String> {
+    let is_stopped = |task: &&TaskItem| task.desired_state != TaskState::Complete as i32;
+    let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
+    let jobs = items
+        .volume_jobs
+        .values()
+        .filter(|item| item.job.phase() == VolumeJobPhase::Swapping);
+    let mut volumes = jobs.flat_map(|item| &item.job.volumes);
+    let volume = volumes.find(|volume| {
+        mounts
+            .iter()
+            .any(|mount| is_within(&mount.source, volume) || mount.source.contains("{{"))
+    })?;
+    Some(format!("waiting for the restore of {volume}"))
+}
+
+fn repository(items: &Items) -> Result<&RepositoryItem, VolumeError> {
+    let repository = items.repositories.values().next();
+    repository
+        .ok_or_else(|| VolumeError::transient("only managers know the repository, and none is reachable"))
+}
+
+impl Preparer {
+    pub fn new(store: Store) -> Preparer {
+        let locks = parking_lot::Mutex::default();
+        Preparer {
+            store,
+            locks,
+            download_ended: Notify::new(),
+        }
+    }
+
+    /// Removes the work folders of downloads that were given up: at once, and after each download. Runs for ever.
+    pub async fn sweep(&self) {
+        loop {
+            let warn = |error: &VolumeError| {
+                tracing::warn!(
+                    error = error.text,
+                    "cannot clean up after the restore of a volume"
+                )
+            };
+            match self.sweep_once().await.inspect_err(warn) {
+                Ok(true) => self.download_ended.notified().await,
+                Ok(false) | Err(_) => sleep(SWEEP_RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Returns false if a download is under way.
+    async fn sweep_once(&self) -> Result<bool, VolumeError> {
+        let mut swept = Ok(true);
+        for scratch in Scratch::of_volumes(&self.store.state_dir)? {
+            let lock = self.lock_of(&scratch);
+            let this = match lock.try_lock() {
+                Ok(_held) => scratch.clear().await.map(|()| true),
+                Err(_) => Ok(false),
+            };
+            swept = swept.and_then(|others| Ok(this? && others));
+        }
+        swept
+    }
+
+    /// `mounts` are the task's, with their templates expanded.
+    ///
+    /// # Errors
+    /// The task must wait. The text is for users.
+    pub async fn prepare(&self, items: &Items, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
+        if let Some(reason) = swap_in_the_way(items, task_id) {
+            return Err(reason);
+        }
+        for (name, item) in &items.volumes {
+            let Some(mount) = mounts.iter().find(|mount| is_within(&mount.source, name)) else {
+                continue;
+            };
+            let lock = self.lock_of(&Scratch::of_volume(&self.store.state_dir, name));
+            let prepared = self
+                .prepare_one(items, item, mount, &mut *lock.lock().await)
+                .await;
+            prepared.map_err(|error| error.text)?;
+        }
+        Ok(())
+    }
+
+    fn lock_of(&self, scratch: &Scratch) -> Arc<Mutex<Failure>> {
+        let mut locks = self.locks.lock();
+        let is_backing_off = |lock: &Mutex<Failure>| {
+            lock.try_lock()
+                .is_ok_and(|failure| failure.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_DELAY))
+        };
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1 || is_backing_off(lock));
+        locks.entry(scratch.name().to_string()).or_default().clone()
+    }
+
+    async fn prepare_one(
+        &self,
+        items: &Items,
+        item: &VolumeItem,
+        mount: &Mount,
+        failure: &mut Failure,
+    ) -> Result<(), VolumeError> {
+        let name = &item.expected.name;
+        match step(item, &inspect(&self.store, name).await??) {
+            Step::Use | Step::Create => Ok(()),
+            Step::Wait(reason) => Err(VolumeError::permanent(reason)),
+            Step::Mark => match mark(&self.store, item.expected.clone()).await {
+                // The data is the right one. A full disk or a read-only parent folder must not hold up its task.
+                Err(error)
+                    if [VolumeSource::Adopt, VolumeSource::Existing].contains(&item.source())
+                        && !error.is_transient =>
+                {
+                    tracing::warn!(
+                        volume = name,
+                        error = error.text,
+                        "a volume stays without a marker"
+                    );
+                    Ok(())
+                }
+                marked => marked,
+            },
+            Step::Reset => self.reset(item, mount).await,
+            Step::Restore => {
+                if let Some((_, error)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
+                    return Err(error.clone());
+                }
+                // A repository that cannot be opened costs nothing, so that attempt is repeated soon.
+                let explain = |error: VolumeError| {
+                    VolumeError::permanent(format!(
+                        "cannot restore volume {name} from its backup: {}. 'skep volume choose {}' offers other data",
+                        error.text, item.expected.id
+                    ))
+                };
+                let connect = Work::Connect { password: None };
+                run_worker::<IgnoredAny>(repository(items).map_err(explain)?, connect, |_| ())
+                    .await
+                    .map_err(explain)?;
+                let restored = self.restore(items, item, mount).await.map_err(explain);
+                *failure = restored
+                    .as_ref()
+                    .err()
+                    .map(|error| (Instant::now(), error.clone()));
+                restored
+            }
+        }
+    }
+
+    /// The folder that containers mount. Creates a missing Docker volume, and fails if a running container uses the folder.
+    async fn unused_folder(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
+        let live = self
+            .store
+            .found_or_new(name, mount.volume.labels.clone().into_iter().collect())
+            .await?;
+        self.store.ensure_unused(name, &live).await?;
+        Ok(live)
+    }
+
+    async fn retain_data(&self, name: &str, live: &Path) -> Result<(), VolumeError> {
+        let now = jiff::Timestamp::now()
+            .as_nanosecond()
+            .try_into()
+            .unwrap_or_default();
+        self.store
+            .keep(name, live, &Retained::Replaced.name_at(name, now))
+            .await
+    }
+
+    async fn reset(&self, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
+        let name = &item.expected.name;
+        tracing::info!(volume = name, "starting a volume without data");
+        let live = self.unused_folder(name, mount).await?;
+        let old = in_place(|| if_found(fs::metadata(&live))).on_file("inspect", &live)?;
+        self.retain_data(name, &live).await?;
+        let create = || {
+            fs::create_dir_all(&live)?;
+            old.map_or(Ok(()), |old| {
+                chown(&live, Some(old.uid()), Some(old.gid()))?;
+                fs::set_permissions(&live, old.permissions())
+            })
+        };
+        in_place(create).on_file("create", &live)?;
+        mark(&self.store, item.expected.clone()).await
+    }
+
+    async fn restore(&self, items: &Items, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
+        let name = &item.expected.name;
+        let repository = repository(items)?;
+        tracing::info!(
+            volume = name,
+            backup = item.backup,
+            "restoring a volume from its backup"
+        );
+        let scratch = Scratch::of_volume(&self.store.state_dir, name);
+        let _ends = NotifyAtEnd(&self.download_ended);
+        let live = self.unused_folder(name, mount).await?;
+        let dirs = scratch.begin(&[(name.clone(), live)]).await?;
+        let work = Work::Fetch {
+            id: item.backup.clone(),
+            dirs: dirs.clone(),
+        };
+        run_worker::<()>(repository, work, |_| ()).await?;
+        ensure_plain_mounts(items, &dirs)?;
+        for paths in scratch.all_paths()? {
+            self.store.ensure_unused(name, &paths.live).await?;
+            self.retain_data(name, &paths.live).await?;
+            in_place(|| rename(&paths.incoming(), &paths.live))?;
+        }
+        let marker = VolumeMarker {
+            is_restored: true,
+            ..item.expected.clone()
+        };
+        mark(&self.store, marker).await?;
+        scratch.clear().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_docker::engine::Engine;
+
+    use super::*;
+    use crate::local::paths::has_data;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_downloads_that_were_given_up_lose_their_folders() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store {
+            engine: Engine::new(dir.path().join("no-engine")),
+            state_dir: dir.path().join("state"),
+        };
+        let preparer = Preparer::new(store);
+        let begin = async |volume: &str| {
+            let scratch = Scratch::of_volume(&preparer.store.state_dir, volume);
+            let live = dir.path().join(volume).join("_data");
+            let dirs = scratch.begin(&[(volume.to_string(), live)]).await.unwrap();
+            std::fs::write(dirs[0].folder.join("half"), "").unwrap();
+            scratch
+        };
+        let has_folder = |volume: &str| has_data(&dir.path().join(volume)).unwrap();
+        let before_restart = begin("old").await;
+        let test = async {
+            sleep(SWEEP_RETRY_DELAY / 2).await;
+            assert_eq!((has_folder("old"), before_restart.is_noted()), (false, Ok(false)));
+
+            let (given_up, busy) = (begin("given-up").await, begin("busy").await);
+            let lock = preparer.lock_of(&busy);
+            let held = lock.lock().await;
+            drop(NotifyAtEnd(&preparer.download_ended));
+            sleep(2 * SWEEP_RETRY_DELAY).await;
+            assert_eq!(["given-up", "busy"].map(has_folder), [false, true]);
+            assert_eq!(given_up.is_noted(), Ok(false));
+            drop(held);
+            sleep(2 * SWEEP_RETRY_DELAY).await;
+            assert!(!has_folder("busy"));
+        };
+        tokio::select! {
+            () = preparer.sweep() => unreachable!("the sweep runs for ever"),
+            () = test => {}
+        }
+    }
+}

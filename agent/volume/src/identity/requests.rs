@@ -1,0 +1,76 @@
+//! Serves `skep volume choose` on a manager.
+
+use anyhow::{anyhow, ensure};
+use serde::{Deserialize, Serialize};
+use skep_model::id::object_id;
+use skep_model::{BackupRef, Change, Timestamp};
+use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::volume::records::candidates;
+use skep_orchestrator::volume::records::choice::{self, Choice};
+use skep_orchestrator::volume::records::decision::{Decision, decide};
+use skep_orchestrator::volume::records::group::Group;
+
+/// A volume, and the data that a person can choose for it.
+#[derive(Serialize, Deserialize)]
+pub struct Description {
+    pub id: String,
+    pub generation: u64,
+    pub name: String,
+    pub swarm: String,
+    /// The host name of the node that has or had the data.
+    pub node: String,
+    /// The names of the volumes that a choice applies to.
+    pub together: Vec<String>,
+    /// Why the volume's tasks wait.
+    pub problem: Option<String>,
+    pub candidates: Vec<String>,
+    /// The recorded backup, unless the repository may have a newer one.
+    pub backup: Option<BackupRef>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Choose {
+    pub id: String,
+    /// See [`Description::generation`].
+    pub generation: u64,
+    pub choice: Choice,
+}
+
+/// # Errors
+/// The text is for users.
+pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<Description> {
+    let record = choice::find(state, reference).map_err(|text| anyhow!(text))?;
+    let group = Group::of_volume(state, record);
+    let problem = match decide(&group) {
+        Decision::Wait(cause, reason) => Some(candidates::problem(state, cause, reason)),
+        Decision::Start | Decision::Recover(_) => None,
+    };
+    let candidates = candidates::of(state, record).into_iter();
+    Ok(Description {
+        id: record.id.clone(),
+        generation: record.generation,
+        name: record.name.clone(),
+        swarm: state
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.id.clone())
+            .unwrap_or_default(),
+        node: record.hostname.clone(),
+        together: group.volumes.iter().map(|record| record.name.clone()).collect(),
+        problem,
+        candidates: candidates.map(|candidate| candidate.text(Some(now))).collect(),
+        backup: record.backup.clone().filter(|_| !record.has_unrecorded_backups),
+    })
+}
+
+/// # Errors
+/// The text is for users.
+pub fn choose(state: &ClusterState, request: Choose) -> anyhow::Result<Change> {
+    let record = choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
+    ensure!(
+        record.generation == request.generation,
+        "volume {} has changed: run the command again",
+        record.name
+    );
+    choice::change(state, record, request.choice, object_id(rand::random())).map_err(|text| anyhow!(text))
+}

@@ -1,0 +1,165 @@
+//! This node's roles in the leases that make an automatic fail-over safe. `swarm/src/core/volume_replication/lease.rs` explains the idea, and
+//! `core/` has the rules of both sides.
+//!
+//! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and freezes the tasks when one runs out.
+//!   The watchdog is a process of its own, so it also works while the agent is down. `config.rs` has the two files between them.
+//!   `supervisor.rs` configures and restarts the watchdog.
+//! - For the volumes of other nodes, the agent is a witness (`witnessing.rs`).
+
+mod config;
+mod core;
+mod supervisor;
+pub mod watchdog;
+mod witnessing;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use skep_common::FileContext;
+use skep_common::blocking::in_place;
+use skep_model::desired::Desired;
+use skep_model::{LeaseItem, ReportLease};
+use tokio::process::Child;
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::store::Store;
+use crate::process::own_command;
+use config::{Files, LeaseConfig, WatchdogConfig};
+
+/// Runs while the node is in a swarm.
+pub async fn run(context: NodeContext) {
+    let votes = witnessing::Votes::new(&context.state_dir);
+    let host = Node {
+        files: Files::new(&context.state_dir, &context.run_dir),
+        context: &context,
+        child: Mutex::default(),
+    };
+    tokio::join!(
+        supervisor::run(&host, context.desired.clone()),
+        witnessing::run(&context, votes)
+    );
+}
+
+struct Node<'a> {
+    context: &'a NodeContext,
+    files: Files,
+    child: Mutex<Option<Child>>,
+}
+
+#[async_trait]
+impl supervisor::Host for Node<'_> {
+    fn load(&self) -> Result<WatchdogConfig, VolumeError> {
+        Ok(in_place(|| self.files.config())?)
+    }
+
+    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+        update_config(self.context, &self.files, now, config).await
+    }
+
+    fn ensure_running(&self) -> Result<(), VolumeError> {
+        start_watchdog(self.context, &self.files, &mut self.child.lock())
+    }
+
+    async fn report(&self, now: &Desired) -> Result<(), VolumeError> {
+        report(self.context, &self.files, now).await
+    }
+}
+
+/// Until the managers have been heard, the config on disk stays as it is.
+async fn update_config(
+    context: &NodeContext,
+    files: &Files,
+    now: &Desired,
+    old: &mut WatchdogConfig,
+) -> Result<(), VolumeError> {
+    let mut new = WatchdogConfig {
+        leases: old.leases.clone(),
+        ..WatchdogConfig::of_this_version(context.engine.socket())
+    };
+    if now.complete {
+        new.leases = BTreeMap::new();
+        for (id, item) in now.items.leases.iter().filter(|(_, item)| !item.is_witness()) {
+            let item = LeaseItem {
+                is_reported: false,
+                ..item.clone()
+            };
+            let same = old
+                .leases
+                .get(id)
+                .filter(|lease| lease.item.terms.volumes == item.terms.volumes);
+            let folders = match same {
+                Some(lease) => Some(lease.folders.clone()),
+                None => folders_of(&Store::new(context), &item).await?,
+            };
+            // New terms wait until all volumes exist, because the watchdog could not find their containers.
+            let lease = folders
+                .map(|folders| LeaseConfig { item, folders })
+                .or_else(|| old.leases.get(id).cloned());
+            new.leases.extend(lease.map(|lease| (id.clone(), lease)));
+        }
+    }
+    if new != *old && !(new.leases.is_empty() && old.leases.is_empty()) {
+        in_place(|| files.write_config(&new))?;
+        *old = new;
+    }
+    Ok(())
+}
+
+async fn folders_of(store: &Store, item: &LeaseItem) -> Result<Option<Vec<PathBuf>>, VolumeError> {
+    let mut folders = Vec::new();
+    for volume in &item.terms.volumes {
+        folders.push(store.find(volume).await?.map(|found| found.live));
+    }
+    Ok(folders.into_iter().collect())
+}
+
+/// The watchdog of an earlier run of the agent may still be there.
+fn start_watchdog(
+    context: &NodeContext,
+    files: &Files,
+    child: &mut Option<Child>,
+) -> Result<(), VolumeError> {
+    let is_running = child
+        .as_mut()
+        .is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+    if !is_running && in_place(|| files.lock())?.is_some() {
+        let mut command = own_command("watchdog");
+        command.args([&context.state_dir, &context.run_dir]);
+        command
+            .stdin(std::process::Stdio::null())
+            .stdout(std::process::Stdio::null());
+        *child = Some(command.spawn().on_file("start", "skep volume watchdog")?);
+    }
+    Ok(())
+}
+
+/// Tells the managers which epochs the watchdog has armed, and which leases the witnesses do not renew.
+async fn report(context: &NodeContext, files: &Files, now: &Desired) -> Result<(), VolumeError> {
+    let (armed, notes) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.notes()?)))?;
+    for item in now
+        .items
+        .leases
+        .values()
+        .filter(|item| now.complete && !item.is_witness() && !item.is_lost)
+    {
+        let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+        let is_expiring = notes.expiring.get(&id) == Some(&epoch);
+        if is_expiring {
+            tracing::warn!(volumes = ?item.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
+        }
+        if is_expiring || !item.is_reported && armed.get(&id) == Some(&epoch) {
+            let report = ReportLease {
+                id,
+                epoch,
+                node_id: context.node_id.clone(),
+                silence: 0,
+                is_expiring,
+            };
+            witnessing::send_report(context, report).await?;
+        }
+    }
+    Ok(())
+}

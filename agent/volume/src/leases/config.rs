@@ -1,0 +1,131 @@
+//! The files between the agent and the watchdog. The agent writes the config, and the watchdog writes which epochs it has armed. These two
+//! outlive a reboot. A watchdog may read the config of a newer agent, and then exits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use skep_common::{FileContext, FileError, disk, if_found};
+use skep_model::LeaseItem;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct WatchdogConfig {
+    /// The agent's version of Skep.
+    pub version: String,
+    pub engine_socket: PathBuf,
+    /// The config for each lease, by the lease's id.
+    pub leases: BTreeMap<String, LeaseConfig>,
+}
+
+impl WatchdogConfig {
+    pub fn of_this_version(engine_socket: &Path) -> WatchdogConfig {
+        WatchdogConfig {
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            engine_socket: engine_socket.to_path_buf(),
+            leases: BTreeMap::new(),
+        }
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct LeaseConfig {
+    pub item: LeaseItem,
+    /// The tasks that may write to these folders need the lease.
+    pub folders: Vec<PathBuf>,
+}
+
+/// An epoch for each lease's id.
+pub type Epochs = BTreeMap<String, u64>;
+
+/// The watchdog's state, which the agent and the next watchdog read. A reboot removes the file.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notes {
+    /// The freezer files of each lease's containers.
+    pub freezer_files: BTreeMap<String, Vec<PathBuf>>,
+    /// The freezer files that the watchdog has switched on.
+    pub frozen: BTreeSet<PathBuf>,
+    /// The leases that are running out, or have run out.
+    pub expiring: Epochs,
+}
+
+/// All functions block.
+#[derive(Clone)]
+pub struct Files {
+    config: PathBuf,
+    armed: PathBuf,
+    lock: PathBuf,
+    notes: PathBuf,
+}
+
+impl Files {
+    pub fn new(state_dir: &Path, run_dir: &Path) -> Files {
+        Files {
+            config: state_dir.join("leases.json"),
+            armed: state_dir.join("leases-armed.json"),
+            lock: run_dir.join("watchdog.lock"),
+            notes: run_dir.join("watchdog.json"),
+        }
+    }
+
+    pub fn config(&self) -> Result<WatchdogConfig, FileError> {
+        read(&self.config)
+    }
+
+    pub fn write_config(&self, config: &WatchdogConfig) -> Result<(), FileError> {
+        write(&self.config, config)
+    }
+
+    pub fn armed(&self) -> Result<Epochs, FileError> {
+        read(&self.armed)
+    }
+
+    pub fn write_armed(&self, armed: &Epochs) -> Result<(), FileError> {
+        write(&self.armed, armed)
+    }
+
+    pub fn notes(&self) -> Result<Notes, FileError> {
+        read(&self.notes)
+    }
+
+    /// Does not wait for a disk.
+    pub fn write_notes(&self, notes: &Notes) -> Result<(), FileError> {
+        let bytes = serde_json::to_vec(notes).map_err(io::Error::other);
+        bytes
+            .and_then(|bytes| disk::replace_unsynced(&self.notes, &bytes))
+            .on_file("write", &self.notes)
+    }
+
+    /// The lock that the watchdog holds while it runs. `None`: a watchdog has it.
+    pub fn lock(&self) -> Result<Option<File>, FileError> {
+        let file = File::create(&self.lock).on_file("create", &self.lock)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error).on_file("lock", &self.lock),
+        }
+    }
+}
+
+/// A missing file is the default value.
+pub fn read<T: DeserializeOwned + Default>(path: &Path) -> Result<T, FileError> {
+    let bytes = if_found(disk::read(path)).on_file("read", path)?;
+    // An error of the parser could quote a key.
+    let parse = |bytes: Vec<u8>| {
+        serde_json::from_slice(&bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))
+    };
+    bytes
+        .map_or_else(|| Ok(T::default()), parse)
+        .on_file("read", path)
+}
+
+/// The file is on disk when this returns.
+pub fn write(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
+    let bytes = serde_json::to_vec(value).map_err(io::Error::other);
+    bytes
+        .and_then(|bytes| disk::replace(path, &bytes))
+        .on_file("write", path)
+}

@@ -1,0 +1,135 @@
+//! The watchdog's side of one lease: decides until when the tasks may run.
+//!
+//! A renewal counts from the moment when it was *sent*, and ends well before the wait. The witness counts its silence from the moment
+//! when the renewal *arrived*. So the tasks are frozen before that witness may vote, however late packets are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use skep_model::LeaseItem;
+
+use super::message::{Kind, Message};
+
+/// The tasks freeze this long before a witness may vote, and a hundredth of the wait more for clocks that run apart.
+const MARGIN: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Run,
+    Freeze,
+    /// A copy has taken over. The tasks must not even shut down, because clients could reach them meanwhile.
+    Kill,
+}
+
+pub struct LeaseClient {
+    item: LeaseItem,
+    run: u64,
+    /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the tasks run without a lease,
+    /// and no vote counts.
+    armed: Option<u64>,
+    /// For each witness, when the newest renewal was sent that it has granted in this epoch.
+    grants: BTreeMap<String, Duration>,
+    refusals: BTreeSet<String>,
+    /// The end of the lease from an earlier epoch. It counts only until this epoch is granted.
+    inherited: Option<Duration>,
+}
+
+impl LeaseClient {
+    pub fn new(item: LeaseItem, run: u64, armed: Option<u64>) -> LeaseClient {
+        let (grants, refusals) = Default::default();
+        LeaseClient {
+            item,
+            run,
+            armed,
+            grants,
+            refusals,
+            inherited: None,
+        }
+    }
+
+    pub fn item(&self) -> &LeaseItem {
+        &self.item
+    }
+
+    /// The caller stores this before the managers hear of it.
+    pub fn armed(&self) -> Option<u64> {
+        self.armed
+    }
+
+    /// Follows the managers. An older epoch changes nothing.
+    pub fn adopt(&mut self, item: &LeaseItem) {
+        if item.terms.epoch > self.item.terms.epoch {
+            self.inherited = self.until();
+            self.grants.clear();
+            self.refusals.clear();
+        }
+        if item.terms.epoch >= self.item.terms.epoch {
+            self.item = item.clone();
+        }
+    }
+
+    pub fn renewal(&self, witness_id: &str, now: Duration) -> Message {
+        Message {
+            witness_id: witness_id.to_string(),
+            lease_id: self.item.terms.id.clone(),
+            epoch: self.item.terms.epoch,
+            run: self.run,
+            sent_ms: now.as_millis() as u64,
+            ..Message::default()
+        }
+    }
+
+    pub fn handle_response(&mut self, response: Message, now: Duration) {
+        let epoch = self.item.terms.epoch;
+        let is_current = (response.run, response.epoch) == (self.run, epoch)
+            && self.armed.is_none_or(|armed| armed <= epoch);
+        match response.kind() {
+            _ if !is_current || !self.item.witnesses.contains_key(&response.witness_id) => {}
+            Kind::Renew => {}
+            Kind::Refused => drop(self.refusals.insert(response.witness_id)),
+            Kind::Granted => {
+                let sent = self.grants.entry(response.witness_id).or_default();
+                *sent = Duration::from_millis(response.sent_ms).min(now).max(*sent);
+                if self.renewed_at().is_some() {
+                    (self.armed, self.inherited) = (Some(epoch), None);
+                }
+            }
+        }
+    }
+
+    /// When the newest renewal was sent that half of the witnesses have granted.
+    pub fn renewed_at(&self) -> Option<Duration> {
+        let mut times: Vec<Duration> = self.grants.values().copied().collect();
+        times.sort_by_key(|time| std::cmp::Reverse(*time));
+        times
+            .get(self.item.witnesses.len().div_ceil(2).saturating_sub(1))
+            .copied()
+    }
+
+    fn until(&self) -> Option<Duration> {
+        // A machine whose clock stood still during a pause learns from the refusals that its lease is over.
+        if self.refusals.len() > self.item.witnesses.len() / 2 {
+            return None;
+        }
+        let wait = Duration::from_nanos(self.item.terms.after.unsigned_abs());
+        let own = self
+            .renewed_at()
+            .map(|sent| sent + wait.saturating_sub(MARGIN + wait / 100));
+        own.or(self.inherited)
+    }
+
+    /// Whether the tasks are frozen, or soon will be.
+    pub fn is_expiring(&self, now: Duration) -> bool {
+        self.verdict(now + MARGIN / 2) == Verdict::Freeze
+    }
+
+    pub fn verdict(&self, now: Duration) -> Verdict {
+        if self.item.is_lost {
+            Verdict::Kill
+        } else if self.armed.is_none() || self.until().is_some_and(|until| now < until) {
+            Verdict::Run
+        } else {
+            Verdict::Freeze
+        }
+    }
+}

@@ -1,0 +1,528 @@
+//! A simulation of one lease, with the managers' real rules: one-way cuts, late packets, pauses, restarts, clocks that jump or run apart,
+//! managers that are wrong about who is down, and changes of the wait and of the witnesses.
+//!
+//! The invariant: while a copy may be taking over, the tasks on the source do not run. The only exception is a machine whose clock stood
+//! still during a pause. It may run until it hears its witnesses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_model::*;
+use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::volume::replication::{failover, items, labels, plan};
+use skep_sim::Chance;
+
+use super::client::{LeaseClient, Verdict};
+use super::message::Message;
+use super::witness::Witness;
+
+const STEP: Duration = Duration::from_millis(400);
+const STEPS: usize = 450;
+/// The node with the data.
+const SOURCE: usize = 0;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    None,
+    WitnessForgetsVotes,
+    WatchdogForgetsArming,
+    WitnessSkipsItsWait,
+}
+
+enum Post {
+    Packet {
+        to: usize,
+        message: Message,
+    },
+    Items {
+        to: usize,
+        index: u64,
+        item: Option<LeaseItem>,
+    },
+    Report(ReportLease),
+}
+
+struct Host {
+    clock: Duration,
+    /// In thousandths.
+    speed: u32,
+    /// The step at which a pause ends, and whether the clock stands still meanwhile.
+    pause: Option<(usize, bool)>,
+    item: (u64, Option<LeaseItem>),
+    witness: Witness,
+}
+
+struct Sim {
+    chance: Chance,
+    bug: Bug,
+    step: usize,
+    state: ClusterState,
+    /// The leader's clock.
+    now: Timestamp,
+    is_planned: bool,
+    hosts: Vec<Host>,
+    /// Packets from the first node to the second are lost. The managers have the number after the last node.
+    cuts: BTreeSet<(usize, usize)>,
+    posts: BTreeMap<(usize, u64), Post>,
+    client: Option<LeaseClient>,
+    /// The source's clock has stood still, and the source has not been in touch with all witnesses for a second since.
+    excuse: Option<usize>,
+    is_calm: bool,
+}
+
+fn name(number: usize) -> String {
+    format!("n{number}")
+}
+
+/// The service `db` runs on the source, with the volume `data`.
+fn swarm(nodes: usize) -> ClusterState {
+    let cluster = Cluster { ..Cluster::default() };
+    let mut state = ClusterState {
+        cluster: Some(cluster.into()),
+        ..ClusterState::default()
+    };
+    for id in (0..nodes).map(name) {
+        let mut node = Node {
+            id: id.clone(),
+            address: id.clone(),
+            ..Node::default()
+        };
+        node.set_state(NodeState::Ready);
+        state.nodes.insert(id, node.into());
+    }
+    let mut service = Service {
+        id: "db".into(),
+        ..Service::default()
+    };
+    service.spec.labels.insert(labels::FAILOVER.into(), "20s".into());
+    let mount = Mount {
+        kind: MountKind::Volume as i32,
+        source: "data".into(),
+        ..Mount::default()
+    };
+    service.spec.task.container.mounts.push(mount);
+    let mut task = Task {
+        id: "task".into(),
+        service_id: "db".into(),
+        slot: 1,
+        ran_at: 1,
+        ..Task::default()
+    };
+    (task.node_id, task.spec) = (name(SOURCE), service.spec.task.clone());
+    (task.desired_state, task.status.state) = (TaskState::Running as i32, TaskState::Running as i32);
+    state.services.insert(service.id.clone(), service.into());
+    state.tasks.insert(task.id.clone(), task.into());
+    state
+}
+
+impl Sim {
+    fn new(seed: u64, bug: Bug) -> Sim {
+        let mut chance = Chance::new(seed);
+        let nodes = *chance.pick(&[3, 3, 4, 6]);
+        let host = |number| Host {
+            clock: Duration::from_secs(chance.below(1000) as u64),
+            speed: 996 + chance.below(9) as u32,
+            pause: None,
+            item: (0, None),
+            witness: Witness::new(name(number), BTreeMap::new()),
+        };
+        let hosts = (0..nodes).map(host).collect();
+        let (cuts, posts) = Default::default();
+        let state = swarm(nodes);
+        Sim {
+            chance,
+            bug,
+            step: 0,
+            state,
+            now: SECOND,
+            is_planned: false,
+            hosts,
+            cuts,
+            posts,
+            client: None,
+            excuse: None,
+            is_calm: true,
+        }
+    }
+
+    fn apply(&mut self, change: Change) {
+        let before = (
+            self.state.volume_leases.clone(),
+            self.state.volume_replications.len(),
+        );
+        let command = Command {
+            now: self.now,
+            change: Some(change),
+            ticket: None,
+        };
+        assert_eq!(self.state.apply(self.state.index + 1, &command).refused, None);
+        self.is_planned &= before
+            == (
+                self.state.volume_leases.clone(),
+                self.state.volume_replications.len(),
+            );
+    }
+
+    fn send(&mut self, from: usize, to: usize, post: Post) {
+        let is_late = !self.is_calm && self.excuse.is_none() && self.chance.one_in(20);
+        let at = self.step + if is_late { self.chance.below(100) } else { 0 };
+        if !self.cuts.contains(&(from, to)) {
+            self.posts.insert((at, self.chance.number()), post);
+        }
+    }
+
+    fn set_down(&mut self, number: usize, is_down: bool) {
+        let node = Arc::make_mut(self.state.nodes.get_mut(&name(number)).unwrap());
+        node.set_state(if is_down {
+            NodeState::Down
+        } else {
+            NodeState::Ready
+        });
+        self.is_planned = false;
+    }
+
+    /// Cuts these nodes off from all others, and from the managers.
+    fn part(&mut self, inside: &[usize]) {
+        for (one, other) in inside
+            .iter()
+            .flat_map(|one| (0..=self.hosts.len()).map(move |other| (*one, other)))
+        {
+            self.cuts.extend(
+                [(one, other), (other, one)]
+                    .into_iter()
+                    .filter(|_| !inside.contains(&other)),
+            );
+        }
+    }
+
+    fn befall(&mut self) {
+        let (count, is_source) = (self.hosts.len(), self.chance.one_in(2));
+        let number = if is_source {
+            SOURCE
+        } else {
+            self.chance.below(count)
+        };
+        match self.chance.below(13) {
+            0 | 1 => {
+                let friend = *self.chance.pick(&[SOURCE, SOURCE, 1, 2]);
+                self.part(&[number, friend]);
+                self.set_down(number, true);
+            }
+            2 => drop(self.cuts.insert((number, self.chance.below(count + 1)))),
+            3 => drop(self.cuts.insert((self.chance.below(count + 1), number))),
+            4 => self
+                .cuts
+                .retain(|(from, to)| is_source && (*from == count || *to == count)),
+            5 => self.hosts[number].pause = Some((self.step + self.chance.below(150), self.chance.one_in(2))),
+            6 => {
+                let is_down = self.chance.one_in(2);
+                self.set_down(number, is_down);
+            }
+            7 => self.now = (self.now + (self.chance.below(7200) as i64 - 3600) * SECOND).max(SECOND),
+            8 => {
+                let wait = self.chance.pick(&["20s", "30s", "45s"]).to_string();
+                self.state
+                    .services
+                    .edit("db")
+                    .unwrap()
+                    .spec
+                    .labels
+                    .insert(labels::FAILOVER.into(), wait);
+                self.is_planned = false;
+            }
+            9 => self
+                .state
+                .volume_moves
+                .clone()
+                .into_keys()
+                .for_each(|id| self.apply(Change::CancelMove(CancelMove { id }))),
+            _ => self.restart(number),
+        }
+    }
+
+    fn restart(&mut self, number: usize) {
+        let host = &mut self.hosts[number];
+        let votes = Some(host.witness.votes.clone()).filter(|_| self.bug != Bug::WitnessForgetsVotes);
+        host.witness = Witness::new(name(number), votes.unwrap_or_default());
+        if let (Bug::WitnessSkipsItsWait, Some(item)) = (self.bug, &host.item.1) {
+            host.witness.consider(item, Duration::ZERO);
+        }
+        if let Some(old) = self.client.as_ref().filter(|_| number == SOURCE) {
+            let armed = old.armed().filter(|_| self.bug != Bug::WatchdogForgetsArming);
+            self.client = Some(LeaseClient::new(old.item().clone(), self.chance.number(), armed));
+        }
+    }
+
+    fn lead(&mut self) {
+        while !std::mem::replace(&mut self.is_planned, true) {
+            let chance = &mut self.chance;
+            if let Some(planned) = plan::plan(&self.state, self.now, &mut || chance.number().to_string()) {
+                self.apply(Change::PlanReplication(planned));
+            }
+        }
+        let due = self.now - 60 * SECOND;
+        for copy in self
+            .state
+            .volume_replications
+            .clone()
+            .values()
+            .filter(|copy| copy.standby.at < due || !copy.is_complete())
+        {
+            let status = ReplicationStatus {
+                port: Some(1),
+                at: self.now,
+                ..ReplicationStatus::default()
+            };
+            self.apply(Change::ReportReplication(ReportReplication {
+                id: copy.id.clone(),
+                node_id: copy.to.clone(),
+                status,
+            }));
+        }
+        // Each node gets its items again now and then, as after a new session.
+        let (managers, index) = (self.hosts.len(), self.step as u64 + 1);
+        let to = self.step % managers;
+        let item = items::items(&self.state, &name(to)).leases.into_values().next();
+        self.send(managers, to, Post::Items { to, index, item });
+    }
+
+    fn act(&mut self, number: usize) {
+        let (host, managers) = (&mut self.hosts[number], self.state.nodes.len());
+        host.pause.take_if(|(end, _)| *end <= self.step);
+        match host.pause {
+            Some((_, true)) if number == SOURCE => self.excuse = Some(self.step),
+            Some((_, true)) => {}
+            _ => host.clock += STEP * host.speed / 1000,
+        }
+        let (Some(item), None, clock) = (host.item.1.clone(), host.pause, host.clock) else {
+            return;
+        };
+        let epoch = match &self.client {
+            Some(client) if number == SOURCE => client.armed(),
+            _ => {
+                host.witness.consider(&item, clock);
+                host.witness.votes.get(&item.terms.id).copied()
+            }
+        };
+        let is_expiring = number == SOURCE
+            && self
+                .client
+                .as_ref()
+                .is_some_and(|client| client.is_expiring(clock));
+        if is_expiring && self.state.may_run(&name(SOURCE))
+            || epoch == Some(item.terms.epoch) && !item.is_reported
+        {
+            let silence = self.hosts[number]
+                .witness
+                .silence(&item.terms.id, clock)
+                .as_nanos() as i64;
+            let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+            let report = ReportLease {
+                id,
+                node_id: name(number),
+                epoch,
+                silence,
+                is_expiring,
+            };
+            self.send(number, managers, Post::Report(report));
+        }
+        for to in (0..managers).filter(|to| item.witnesses.contains_key(&name(*to))) {
+            if let Some(message) = self
+                .client
+                .as_ref()
+                .map(|client| client.renewal(&name(to), clock))
+            {
+                self.send(SOURCE, to, Post::Packet { to, message });
+            }
+        }
+    }
+
+    fn deliver(&mut self, post: Post) {
+        match post {
+            Post::Report(report) => self.apply(Change::ReportLease(report)),
+            Post::Packet { to, .. } | Post::Items { to, .. } if self.hosts[to].pause.is_some() => {}
+            Post::Packet { to: SOURCE, message } => self
+                .client
+                .iter_mut()
+                .for_each(|client| client.handle_response(message.clone(), self.hosts[SOURCE].clock)),
+            Post::Packet { to, message } => {
+                let host = &mut self.hosts[to];
+                let item = host
+                    .item
+                    .1
+                    .as_ref()
+                    .filter(|item| item.terms.id == message.lease_id);
+                if let Some(message) = item.and_then(|_| host.witness.handle_request(message, host.clock)) {
+                    self.send(to, SOURCE, Post::Packet { to: SOURCE, message });
+                }
+            }
+            Post::Items { to, index, .. } if index < self.hosts[to].item.0 => {}
+            Post::Items { to, index, item } => {
+                let is_current = |id: &str| item.as_ref().is_some_and(|item| item.terms.id == id);
+                self.hosts[to].witness.retain(is_current);
+                self.client
+                    .take_if(|client| to == SOURCE && !is_current(&client.item().terms.id));
+                if let Some(item) = item.as_ref().filter(|_| to == SOURCE) {
+                    self.client
+                        .get_or_insert_with(|| LeaseClient::new(item.clone(), index, None))
+                        .adopt(item);
+                }
+                self.hosts[to].item = (index, item);
+            }
+        }
+    }
+
+    fn is_taken_over(&self) -> bool {
+        failover::under_way(&self.state, &name(SOURCE), &["data".to_string()]).is_some()
+    }
+
+    fn runs(&self) -> bool {
+        let source = &self.hosts[SOURCE];
+        source.pause.is_none()
+            && self
+                .client
+                .as_ref()
+                .is_none_or(|client| client.verdict(source.clock) == Verdict::Run)
+    }
+
+    /// Returns whether the invariant holds after the step.
+    fn advance(&mut self) -> bool {
+        (self.step, self.now) = (self.step + 1, self.now + STEP.as_nanos() as i64);
+        self.lead();
+        (0..self.hosts.len()).for_each(|number| self.act(number));
+        while let Some(next) = self.posts.first_entry().filter(|next| next.key().0 <= self.step) {
+            let post = next.remove();
+            self.deliver(post);
+        }
+        let is_in_touch = self.cuts.is_empty() && self.hosts.iter().all(|host| host.pause.is_none());
+        let since = self
+            .excuse
+            .map(|since| if is_in_touch { since } else { self.step });
+        self.excuse = since.filter(|since| self.step < since + 3 || !self.is_taken_over());
+        self.excuse.take_if(|since| self.step > *since + 150);
+        !(self.is_taken_over() && self.runs() && self.excuse.is_none())
+    }
+
+    fn wait(&mut self, seconds: usize) {
+        (0..seconds * 5 / 2).for_each(|_| assert!(self.advance()));
+    }
+
+    fn armed(seed: u64) -> Sim {
+        let mut sim = Sim::new(seed, Bug::None);
+        sim.wait(10);
+        assert!(sim.state.volume_leases.values().any(|lease| lease.is_armed));
+        sim
+    }
+}
+
+/// Returns whether a copy has ever taken over. The error is the step at which two tasks could run.
+fn run(seed: u64, bug: Bug) -> Result<bool, usize> {
+    let (mut sim, mut has_taken_over) = (Sim::new(seed, bug), false);
+    sim.is_calm = false;
+    for step in 0..STEPS {
+        if sim.chance.one_in(12) {
+            sim.befall();
+        }
+        if !sim.advance() {
+            return Err(step);
+        }
+        has_taken_over |= sim.is_taken_over();
+    }
+    Ok(has_taken_over)
+}
+
+#[test]
+fn two_writers_never_run_in_a_thousand_random_histories() {
+    let results =
+        (0..1000).map(|seed| run(seed, Bug::None).unwrap_or_else(|step| panic!("seed {seed}, step {step}")));
+    let failovers = results.filter(|has_taken_over| *has_taken_over).count();
+    println!("{failovers} fail-overs");
+    assert!(failovers > 100, "{failovers} fail-overs prove too little");
+}
+
+#[test]
+fn the_simulation_finds_planted_bugs() {
+    for bug in [
+        Bug::WitnessForgetsVotes,
+        Bug::WatchdogForgetsArming,
+        Bug::WitnessSkipsItsWait,
+    ] {
+        let seed = (0..1000).find(|seed| run(*seed, bug).is_err());
+        println!("{bug:?}: seed {seed:?}");
+        assert!(seed.is_some(), "{bug:?}");
+    }
+}
+
+#[test]
+fn the_tasks_run_on_without_managers_and_on_the_side_of_a_witness() {
+    for seed in 0..8 {
+        let mut sim = Sim::armed(seed);
+        let witnesses = sim.state.volume_leases.values().next().unwrap().witnesses.clone();
+        let mut side: Vec<usize> = (0..sim.hosts.len())
+            .filter(|number| witnesses.contains(&name(*number)))
+            .collect();
+        side.truncate(witnesses.len() / 2);
+        side.push(SOURCE);
+        sim.part(&side);
+        side.into_iter().for_each(|number| sim.set_down(number, true));
+        for _ in 0..300 {
+            assert!(sim.advance() && sim.runs() && !sim.is_taken_over(), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_freezes_first_and_thaws_if_it_is_back_in_time() {
+    let mut sim = Sim::armed(1);
+    sim.part(&[SOURCE]);
+    sim.set_down(SOURCE, true);
+    sim.wait(12);
+    assert!(!sim.runs() && !sim.is_taken_over());
+    sim.cuts.clear();
+    sim.wait(1);
+    assert!(sim.runs());
+    sim.part(&[SOURCE]);
+    sim.wait(24);
+    assert!(!sim.runs() && sim.is_taken_over());
+}
+
+#[test]
+fn a_machine_that_wakes_from_a_pause_freezes_at_its_first_renewal() {
+    let mut sim = Sim::armed(1);
+    sim.hosts[SOURCE].pause = Some((usize::MAX, true));
+    sim.set_down(SOURCE, true);
+    sim.wait(30);
+    sim.hosts[SOURCE].pause = None;
+    assert!(sim.is_taken_over() && sim.runs());
+    assert!(sim.advance() && !sim.runs());
+}
+
+#[test]
+fn a_node_that_reaches_the_managers_but_no_witness_gives_its_lease_up_before_it_freezes() {
+    let mut sim = Sim::armed(1);
+    sim.cuts
+        .extend((1..sim.hosts.len()).map(|witness| (SOURCE, witness)));
+    (0..150).for_each(|_| assert!(sim.advance() && sim.runs()));
+    assert!(sim.state.volume_leases.values().all(|lease| !lease.is_armed));
+}
+
+#[test]
+fn only_the_right_key_signs_a_packet() {
+    let message = Message {
+        epoch: 7,
+        ..Message::default()
+    };
+    let (packet, open) = (message.seal("own"), |packet: &[u8], key: &str| {
+        Message::open(packet, |_| Some(key.to_string()))
+    });
+    assert_eq!(
+        (open(&packet, "own"), open(&packet, "other")),
+        (Some(message), None)
+    );
+    for at in 0..packet.len() {
+        let mut changed = packet.clone();
+        changed[at] ^= 1;
+        assert_eq!((open(&changed, "own"), open(&packet[..at], "own")), (None, None));
+    }
+}

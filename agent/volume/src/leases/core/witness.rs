@@ -1,0 +1,68 @@
+//! A witness's side of all its leases: decides which renewals it grants, and when it votes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_model::LeaseItem;
+
+use super::message::{Kind, Message};
+
+pub struct Witness {
+    id: String,
+    /// When each lease was last granted. A witness that has just started must assume that it has just granted all of them.
+    granted_at: BTreeMap<String, Duration>,
+    /// For each lease, the newest epoch that this witness has voted against. The caller stores this before the managers hear of a vote.
+    pub votes: BTreeMap<String, u64>,
+}
+
+impl Witness {
+    pub fn new(id: String, votes: BTreeMap<String, u64>) -> Witness {
+        Witness {
+            id,
+            granted_at: BTreeMap::new(),
+            votes,
+        }
+    }
+
+    /// A renewal of an epoch that this witness has not heard of yet is granted, too. That can only delay a vote.
+    pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
+        if request.kind() != Kind::Renew || request.witness_id != self.id {
+            return None;
+        }
+        let is_refused = self
+            .votes
+            .get(&request.lease_id)
+            .is_some_and(|epoch| request.epoch <= *epoch);
+        if !is_refused {
+            self.granted_at.insert(request.lease_id.clone(), now);
+        }
+        Some(Message {
+            kind: if is_refused { Kind::Refused } else { Kind::Granted } as i32,
+            ..request
+        })
+    }
+
+    /// Votes if the managers ask for it and the lease was not granted for the whole wait. Also refuses a lease that is lost.
+    pub fn consider(&mut self, item: &LeaseItem, now: Duration) {
+        let granted_at = *self.granted_at.entry(item.terms.id.clone()).or_insert(now);
+        let is_silent =
+            now.saturating_sub(granted_at) >= Duration::from_nanos(item.terms.after.unsigned_abs());
+        if item.is_lost || item.is_vote_wanted && is_silent {
+            let epoch = self.votes.entry(item.terms.id.clone()).or_default();
+            *epoch = item.terms.epoch.max(*epoch);
+        }
+    }
+
+    /// For how long this witness has not granted the lease, at least.
+    pub fn silence(&self, id: &str, now: Duration) -> Duration {
+        self.granted_at
+            .get(id)
+            .map_or(Duration::ZERO, |at| now.saturating_sub(*at))
+    }
+
+    /// Forgets the leases of which this node is no longer a witness. Their epochs have ended.
+    pub fn retain(&mut self, is_witness: impl Fn(&str) -> bool) {
+        self.granted_at.retain(|id, _| is_witness(id));
+        self.votes.retain(|id, _| is_witness(id));
+    }
+}

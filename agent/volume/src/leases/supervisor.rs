@@ -1,0 +1,123 @@
+//! Configures the watchdog, restarts it, and reports its state. The three loops are independent: a node that is
+//! cut off needs its watchdog most, and must not wait for Docker or a manager before it restarts it.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_model::desired::Desired;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::config::WatchdogConfig;
+use crate::error::{VolumeError, until};
+
+/// The period of each loop while the node has a lease.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[async_trait]
+pub trait Host: Sync {
+    fn load(&self) -> Result<WatchdogConfig, VolumeError>;
+    /// Adapts the config to the assignments, and stores it.
+    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError>;
+    fn ensure_running(&self) -> Result<(), VolumeError>;
+    async fn report(&self, now: &Desired) -> Result<(), VolumeError>;
+}
+
+pub async fn run(host: &impl Host, desired: watch::Receiver<Desired>) {
+    let (sender, has_leases) = watch::channel(false);
+    let report = || async {
+        let now = desired.borrow().clone();
+        host.report(&now).await
+    };
+    tokio::select! {
+        biased;
+        () = configure(host, desired.clone(), sender) => {}
+        () = repeat(&has_leases, || async { host.ensure_running() }) => {}
+        () = repeat(&has_leases, report) => {}
+    }
+}
+
+async fn configure(host: &impl Host, mut desired: watch::Receiver<Desired>, has_leases: watch::Sender<bool>) {
+    let mut last_error = None;
+    let mut config = loop {
+        match host.load() {
+            Ok(config) => break config,
+            Err(error) => log_once(&mut last_error, Some(error)),
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    has_leases.send_replace(!config.leases.is_empty());
+    loop {
+        let now = desired.borrow_and_update().clone();
+        log_once(&mut last_error, host.update(&now, &mut config).await.err());
+        has_leases.send_replace(!config.leases.is_empty());
+        // A new lease waits until its volumes exist.
+        let may_be_waiting = now.items.leases.values().any(|item| !item.is_witness());
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() { return },
+            () = sleep(POLL_INTERVAL), if may_be_waiting || last_error.is_some() => {}
+        }
+    }
+}
+
+async fn repeat<F: Future<Output = Result<(), VolumeError>>>(
+    has_leases: &watch::Receiver<bool>,
+    step: impl Fn() -> F,
+) {
+    let mut last_error = None;
+    loop {
+        until(has_leases, |has_leases| *has_leases).await;
+        log_once(&mut last_error, step().await.err());
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn log_once(last: &mut Option<VolumeError>, new: Option<VolumeError>) {
+    if let Some(error) = new.as_ref().filter(|_| new != *last) {
+        tracing::warn!(error = error.text, "cannot maintain the leases of volumes");
+    }
+    *last = new;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::config::LeaseConfig;
+    use super::*;
+    use crate::timeline::Timeline;
+
+    /// The stored lease can be read from second 1 on. Its removal takes 3 s, and the managers never respond.
+    #[async_trait]
+    impl Host for Timeline {
+        fn load(&self) -> Result<WatchdogConfig, VolumeError> {
+            self.fail_during(0..1)?;
+            let leases = [("lease".into(), LeaseConfig::default())].into();
+            Ok(WatchdogConfig {
+                leases,
+                ..WatchdogConfig::default()
+            })
+        }
+
+        async fn update(&self, _: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+            self.at(4).await;
+            config.leases.clear();
+            Ok(())
+        }
+
+        fn ensure_running(&self) -> Result<(), VolumeError> {
+            self.record("check");
+            Ok(())
+        }
+
+        async fn report(&self, _: &Desired) -> Result<(), VolumeError> {
+            self.task("report").await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_watchdog_is_checked_while_docker_and_the_managers_hang() {
+        let log = Timeline::new();
+        let desired = watch::Sender::default();
+        let events = log.run(run(&log, desired.subscribe()), log.at(60)).await;
+        assert_eq!(events, "1 check, 1 start report, 2 check, 3 check");
+    }
+}

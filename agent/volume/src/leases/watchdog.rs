@@ -1,0 +1,258 @@
+//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of a lease that has run out. It needs neither
+//! the agent nor a manager. It exits when no lease is left, and when a newer agent is to replace it.
+//!
+//! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
+
+mod host;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use skep_common::blocking::blocking;
+use skep_orchestrator::volume::replication::lease::key_for;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::config::{Epochs, Files, Notes, WatchdogConfig};
+use super::core::client::{LeaseClient, Verdict};
+use super::core::message::{MAX_PACKET_BYTES, Message};
+use crate::freezer;
+use host::{Host, System};
+
+/// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after about this time.
+const TICK: Duration = Duration::from_millis(400);
+/// How often the Engine is asked for the containers while the renewals succeed. When they stop, it is asked at each tick.
+const SEARCH: Duration = Duration::from_secs(5);
+
+struct Watchdog<'a, H> {
+    host: &'a H,
+    files: Files,
+    /// See [`Message::run`].
+    run: u64,
+    config: RefCell<WatchdogConfig>,
+    clients: RefCell<BTreeMap<String, LeaseClient>>,
+    /// The freezer files of each lease's containers, as far as the Engine has ever told.
+    freezer_files: RefCell<BTreeMap<String, Vec<PathBuf>>>,
+}
+
+/// # Errors
+/// The watchdog cannot begin. What an earlier watchdog has frozen stays frozen, and the agent starts another watchdog.
+pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
+    let files = Files::new(state_dir, run_dir);
+    let Some(_lock) = files.lock()? else { return Ok(()) };
+    let host = System::new(files.config()?.engine_socket).await?;
+    run_on(&host, files).await
+}
+
+async fn run_on(host: &impl Host, files: Files) -> anyhow::Result<()> {
+    let config = files.config()?;
+    let armed = files.armed()?;
+    let notes = files.notes()?;
+    let watchdog = Watchdog {
+        host,
+        files,
+        run: rand::random(),
+        config: RefCell::default(),
+        clients: RefCell::default(),
+        freezer_files: RefCell::new(notes.freezer_files.clone()),
+    };
+    watchdog.follow(config, &armed);
+    tokio::select! {
+        ended = watchdog.enforce(notes) => ended,
+        () = watchdog.keep_files(armed) => Ok(()),
+        ended = watchdog.search() => ended,
+    }
+}
+
+impl<H: Host> Watchdog<'_, H> {
+    fn follow(&self, config: WatchdogConfig, armed: &Epochs) {
+        let mut clients = self.clients.borrow_mut();
+        clients.retain(|id, _| config.leases.contains_key(id));
+        for (id, lease) in &config.leases {
+            let new = || LeaseClient::new(lease.item.clone(), self.run, armed.get(id).copied());
+            clients.entry(id.clone()).or_insert_with(new).adopt(&lease.item);
+        }
+        self.config.replace(config);
+    }
+
+    /// Ends when the config is from another version of Skep.
+    async fn keep_files(&self, mut stored: Epochs) {
+        loop {
+            sleep(TICK).await;
+            let armed = |(id, client): (&String, &LeaseClient)| Some((id.clone(), client.armed()?));
+            let armed: Epochs = self.clients.borrow().iter().filter_map(armed).collect();
+            let (files, new) = (
+                self.files.clone(),
+                Some(armed.clone()).filter(|armed| *armed != stored && !armed.is_empty()),
+            );
+            let (written, config) =
+                blocking(move || (new.map(|new| files.write_armed(&new)), files.config())).await;
+            match written {
+                Some(Ok(())) => stored = armed,
+                Some(Err(error)) => complain(&error.into()),
+                None => {}
+            }
+            match config {
+                Ok(config) if !config.leases.is_empty() && config.version != env!("CARGO_PKG_VERSION") => {
+                    return;
+                }
+                Ok(config) => self.follow(config, &stored),
+                Err(error) => complain(&error.into()),
+            }
+        }
+    }
+
+    async fn search(&self) -> anyhow::Result<()> {
+        let mut searched: Option<(Instant, WatchdogConfig)> = None;
+        loop {
+            let (config, now) = (self.config.borrow().clone(), self.host.now()?);
+            let is_well = |client: &LeaseClient| {
+                let is_renewed = client.renewed_at().is_some_and(|at| now < at + 5 * TICK);
+                client.verdict(now) == Verdict::Run && (is_renewed || client.armed().is_none())
+            };
+            let is_fresh = searched
+                .as_ref()
+                .is_some_and(|(at, known)| at.elapsed() < SEARCH && *known == config);
+            if !is_fresh || !self.clients.borrow().values().all(is_well) {
+                self.freezer_files
+                    .borrow_mut()
+                    .retain(|id, _| config.leases.contains_key(id));
+                for (id, lease) in &config.leases {
+                    match self.host.find_freezer_files(lease).await {
+                        Ok(found) => drop(self.freezer_files.borrow_mut().insert(id.clone(), found)),
+                        Err(error) if !is_fresh => complain(&error),
+                        Err(_) => {}
+                    }
+                }
+                searched = Some((
+                    searched
+                        .filter(|_| is_fresh)
+                        .map_or_else(Instant::now, |(at, _)| at),
+                    config,
+                ));
+            }
+            sleep(TICK / 2).await;
+        }
+    }
+
+    /// Ends when no lease is left.
+    async fn enforce(&self, mut notes: Notes) -> anyhow::Result<()> {
+        let (mut ticks, mut packet) = (interval(TICK), [0; MAX_PACKET_BYTES]);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => self.renew()?,
+                Ok(length) = self.host.receive(&mut packet) => self.handle_response(&packet[..length], self.host.now()?),
+            }
+            self.carry_out(&mut notes, self.host.now()?);
+            if self.clients.borrow().is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn renew(&self) -> anyhow::Result<()> {
+        for client in self.clients.borrow().values() {
+            for (id, address) in &client.item().witnesses {
+                let packet = client
+                    .renewal(id, self.host.now()?)
+                    .seal(&key_for(&client.item().terms, id));
+                // A witness that was removed from the swarm has no address.
+                if let Ok(address) = address.parse() {
+                    self.host.send(&packet, address);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_response(&self, packet: &[u8], now: Duration) {
+        let mut clients = self.clients.borrow_mut();
+        let key_of = |response: &Message| {
+            Some(key_for(
+                &clients.get(&response.lease_id)?.item().terms,
+                &response.witness_id,
+            ))
+        };
+        if let Some(response) = Message::open(packet, key_of)
+            && let Some(client) = clients.get_mut(&response.lease_id)
+        {
+            client.handle_response(response, now);
+        }
+    }
+
+    /// Freezes again and again, because the end of a backup or a user may thaw a container.
+    fn carry_out(&self, notes: &mut Notes, now: Duration) {
+        let (clients, freezer_files) = (self.clients.borrow(), self.freezer_files.borrow().clone());
+        let with = |verdict| -> BTreeSet<PathBuf> {
+            let chosen = clients
+                .iter()
+                .filter(|(_, client)| client.verdict(now) == verdict);
+            chosen
+                .filter_map(|(id, _)| freezer_files.get(id))
+                .flatten()
+                .cloned()
+                .collect()
+        };
+        let (frozen, doomed) = (with(Verdict::Freeze), with(Verdict::Kill));
+        let expiring = clients.iter().filter(|(_, client)| client.is_expiring(now));
+        let expiring = expiring
+            .map(|(id, client)| (id.clone(), client.item().terms.epoch))
+            .collect();
+        let note = |notes: &Notes| {
+            self.files
+                .write_notes(notes)
+                .unwrap_or_else(|error| complain(&error.into()))
+        };
+        // The next watchdog must know of each container that may be frozen.
+        if !frozen.is_subset(&notes.frozen) {
+            note(&Notes {
+                frozen: &frozen | &notes.frozen,
+                ..notes.clone()
+            });
+        }
+        let mut results: Vec<_> = frozen
+            .iter()
+            .map(|freezer_file| freezer::set(freezer_file, true))
+            .collect();
+        results.extend(doomed.iter().map(|freezer_file| freezer::kill(freezer_file)));
+        results.extend(
+            notes
+                .frozen
+                .difference(&frozen)
+                .map(|freezer_file| freezer::set(freezer_file, false)),
+        );
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .for_each(|error| complain(&error.into()));
+        if frozen != notes.frozen {
+            log(format!(
+                "containers that are frozen because their lease has run out: {}",
+                frozen.len()
+            ));
+        }
+        let new = Notes {
+            freezer_files,
+            frozen,
+            expiring,
+        };
+        if new != *notes {
+            note(&new);
+            *notes = new;
+        }
+    }
+}
+
+fn complain(error: &anyhow::Error) {
+    log(format!("{error:#}"));
+}
+
+/// The watchdog shares the agent's journal. A journal that hangs or is gone must not stop the watchdog.
+fn log(text: String) {
+    tokio::task::spawn_blocking(move || writeln!(std::io::stderr(), "skep volume watchdog: {text}"));
+}

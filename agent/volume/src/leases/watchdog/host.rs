@@ -1,0 +1,75 @@
+//! The watchdog's clock, socket and Docker Engine.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use nix::time::{ClockId, clock_gettime};
+use skep_docker::engine::Engine;
+use skep_docker::engine::backups::service_of;
+use tokio::net::UdpSocket;
+
+use crate::freezer;
+use crate::leases::config::LeaseConfig;
+use crate::leases::core::message::PORT;
+
+pub trait Host {
+    /// A clock that also counts the time for which the machine was suspended.
+    fn now(&self) -> anyhow::Result<Duration>;
+    /// A packet that cannot be sent counts as lost.
+    fn send(&self, packet: &[u8], witness: IpAddr);
+    /// Returns the packet's length. This method must be cancel safe.
+    async fn receive(&self, packet: &mut [u8]) -> io::Result<usize>;
+    async fn find_freezer_files(&self, lease: &LeaseConfig) -> anyhow::Result<Vec<PathBuf>>;
+}
+
+pub struct System {
+    engine: Engine,
+    socket: UdpSocket,
+    is_ipv6: bool,
+}
+
+impl System {
+    pub async fn new(engine_socket: PathBuf) -> anyhow::Result<System> {
+        let socket = match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await {
+            Ok(socket) => socket,
+            Err(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+                .await
+                .context("open a UDP socket")?,
+        };
+        Ok(System {
+            engine: Engine::new(engine_socket),
+            is_ipv6: socket.local_addr()?.is_ipv6(),
+            socket,
+        })
+    }
+}
+
+impl Host for System {
+    fn now(&self) -> anyhow::Result<Duration> {
+        Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)
+            .context("read the clock")?
+            .into())
+    }
+
+    fn send(&self, packet: &[u8], witness: IpAddr) {
+        let address = match witness {
+            IpAddr::V4(address) if self.is_ipv6 => address.to_ipv6_mapped().into(),
+            address => address,
+        };
+        drop(self.socket.try_send_to(packet, (address, PORT).into()));
+    }
+
+    async fn receive(&self, packet: &mut [u8]) -> io::Result<usize> {
+        Ok(self.socket.recv_from(packet).await?.0)
+    }
+
+    async fn find_freezer_files(&self, lease: &LeaseConfig) -> anyhow::Result<Vec<PathBuf>> {
+        self.engine.negotiate().await?;
+        let mut containers = self.engine.writers(lease.folders.clone()).await?;
+        containers.retain(|container| service_of(container).is_some());
+        freezer::freezer_files_of(&containers).map_err(|error| anyhow!(error.text))
+    }
+}

@@ -1,0 +1,46 @@
+//! A node's volume controllers. The managers decide what happens to a volume ([`skep_orchestrator::volume`]), these controllers carry
+//! that out, and [`skep_storage`] transfers and stores the bytes.
+//!
+//! | controller | purpose |
+//! |---|---|
+//! | [`identity`] | checks that a volume has the expected data before a task starts on it |
+//! | `moves` | moves volumes to another node |
+//! | [`backups`] | saves volumes to a repository, and restores them |
+//! | [`replication`] | keeps an asynchronous copy on a standby node |
+//! | [`leases`] | fences the source before a standby takes over |
+//!
+//! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and [`freezer`]. [`requests`] handles
+//! the `skep volume` commands on a manager.
+
+pub mod backups;
+mod context;
+pub mod error;
+pub mod freezer;
+pub mod identity;
+pub mod leases;
+pub mod local;
+mod moves;
+mod process;
+pub mod replication;
+mod report;
+pub mod requests;
+mod task_set;
+#[cfg(test)]
+mod timeline;
+mod transport;
+
+pub use context::NodeContext;
+use futures_util::future::BoxFuture;
+use transport::listener::Listener;
+
+/// Returns the controllers of a node. Each runs as a task of its own, and may be dropped at any time.
+pub fn controllers(context: &NodeContext) -> [BoxFuture<'static, ()>; 5] {
+    let listener = Listener::new(context.clone());
+    [
+        Box::pin(moves::run(context.clone(), listener.clone())),
+        Box::pin(replication::run(context.clone(), listener)),
+        Box::pin(leases::run(context.clone())),
+        Box::pin(backups::run(context.clone())),
+        Box::pin(identity::run(context.clone())),
+    ]
+}

@@ -1,0 +1,80 @@
+//! Finds the ways in which somebody else could lead a move to other files of the host. Every function here blocks.
+//!
+//! A move renames and removes files beside a labelled folder by their paths, as root. Whoever can write to a parent of that folder
+//! could replace a part of such a path by a symbolic link. The source could also send a symbolic link where a task mounts a part of
+//! the folder.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use skep_common::{FileContext, FileError, if_found};
+
+/// The nearest parent of the folder that another user than root may change.
+pub fn open_parent(folder: &Path) -> Result<Option<&Path>, FileError> {
+    for parent in folder.ancestors().skip(1) {
+        let found = if_found(fs::symlink_metadata(parent)).on_file("look at", parent)?;
+        // An ACL that lets somebody write also sets the group's bit.
+        if found.is_some_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0) {
+            return Ok(Some(parent));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a part of the relative `path` below `base` is a symbolic link. A name with a template stands for every name.
+pub fn leads_through_link(base: &Path, path: &str) -> Result<bool, FileError> {
+    if path.is_empty() {
+        return Ok(false);
+    }
+    let (name, rest) = path.split_once('/').unwrap_or((path, ""));
+    let mut candidates = Vec::new();
+    if name.contains("{{") {
+        for entry in fs::read_dir(base).on_file("list", base)? {
+            candidates.push(entry.on_file("list", base)?.path());
+        }
+    } else {
+        candidates.push(base.join(name));
+    }
+    for candidate in &candidates {
+        let found = if_found(fs::symlink_metadata(candidate)).on_file("look at", candidate)?;
+        let Some(found) = found else { continue };
+        if found.is_symlink() || found.is_dir() && leads_through_link(candidate, rest)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_parent_that_others_may_change_is_found() {
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(root.path(), fs::Permissions::from_mode(0o775)).unwrap();
+        assert_eq!(
+            open_parent(&root.path().join("new/db")).unwrap(),
+            Some(root.path())
+        );
+        assert_eq!(open_parent(Path::new("/usr/missing/db")).unwrap(), None);
+    }
+
+    #[test]
+    fn a_link_on_the_way_to_a_mount_is_found() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("slots/1")).unwrap();
+        fs::write(root.path().join("file"), "").unwrap();
+        symlink("/", root.path().join("slots/1/db")).unwrap();
+        let leads = |path| leads_through_link(root.path(), path).unwrap();
+        for path in ["slots/1/db", "slots//1/db/etc", "slots/{{.Task.Slot}}/db"] {
+            assert!(leads(path), "{path}");
+        }
+        for path in ["", "file", "missing/db", "slots/1", "slots/{{.Task.Slot}}"] {
+            assert!(!leads(path), "{path}");
+        }
+    }
+}

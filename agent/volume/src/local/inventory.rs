@@ -1,0 +1,107 @@
+//! Measures this node's volumes and free space for `skep volume ls` and `skep volume move`, within a time limit.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde_json::{Value, json};
+use skep_common::blocking::in_place;
+use skep_model::inventory::{ALL_VOLUMES, Held, Inventory};
+use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_storage::Options;
+use tokio::time::{Instant, timeout_at};
+
+use super::paths::{disk_of, exists, has_data, nearest};
+use super::store::{Found, KEPT_LABEL, Store};
+use crate::error::VolumeError;
+use crate::process::TRANSFER;
+
+/// Volumes that are not measured within this time have no size. The manager waits 8 s for the response.
+const MEASURING: Duration = Duration::from_secs(4);
+const AT_ONCE: usize = 4;
+
+/// The response to `GET /skep/inventory/NAMES`. `names` are volumes and folders, separated by commas.
+pub async fn page(store: &Store, names: &str) -> Value {
+    match take(store, names).await {
+        Ok(inventory) => json!({"inventory": inventory}),
+        Err(error) => json!({"message": error.text}),
+    }
+}
+
+async fn take(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
+    let deadline = Instant::now() + MEASURING;
+    let (mut inventory, mut present) = (Inventory::default(), Vec::new());
+    let new_volumes = store.engine.info().await?.data_root.join("volumes");
+    for name in names.split(',') {
+        if name == ALL_VOLUMES {
+            let volumes = store.engine.volumes().await?.into_iter();
+            present.extend(volumes.map(|volume| (volume.name.clone(), Found::from(volume))));
+            continue;
+        }
+        let found = store.find(name).await?;
+        let local = found.as_ref().filter(|found| found.is_local);
+        let folder = local.map_or(&new_volumes, |found| &found.live);
+        in_place(|| add_disk(&mut inventory, name, folder))?;
+        present.extend(found.map(|found| (name.to_string(), found)));
+    }
+    let measured: Vec<_> = present
+        .into_iter()
+        .map(|(name, found)| held(store, name, found, deadline))
+        .collect();
+    let measured: Vec<_> = stream::iter(measured).buffer_unordered(AT_ONCE).collect().await;
+    for one in measured {
+        inventory.volumes.extend(one?);
+    }
+    Ok(inventory)
+}
+
+fn add_disk(inventory: &mut Inventory, name: &str, folder: &Path) -> Result<(), VolumeError> {
+    // Without space, the folder is no folder, or lies behind a link. `held` names that failed precondition.
+    if let Ok(disk_space) = skep_storage::disk_space(nearest(folder)) {
+        let disk = disk_of(folder)?;
+        inventory.disks.insert(name.to_string(), disk);
+        inventory
+            .free
+            .insert(disk, disk_space.free.saturating_sub(Options::default().keep_free));
+    }
+    Ok(())
+}
+
+/// `None`: a folder that does not exist, and that nothing keeps a move from creating.
+async fn held(
+    store: &Store,
+    name: String,
+    found: Found,
+    deadline: Instant,
+) -> Result<Option<(String, Held)>, VolumeError> {
+    let mut held = Held {
+        failed_precondition: store.failed_precondition(&name, &found).await?,
+        is_empty: !found.is_local,
+        is_retained: found.labels.contains_key(KEPT_LABEL),
+        ..Held::default()
+    };
+    if !found.is_local || is_folder(&name) && held.failed_precondition.is_some() {
+        return Ok(Some((name, held)));
+    }
+    if !in_place(|| exists(&found.live))? {
+        return Ok(None);
+    }
+    held.is_empty = !in_place(|| has_data(&found.live))?;
+    match timeout_at(deadline, TRANSFER.measure(found.live)).await {
+        Ok(Ok(size)) => {
+            held.bytes = Some(size.bytes);
+            let mount = size
+                .mounts
+                .first()
+                .map(|mount| format!("has another file system mounted at {mount}"));
+            held.failed_precondition = held.failed_precondition.or(mount);
+        }
+        Ok(Err(error)) => {
+            held.failed_precondition = held
+                .failed_precondition
+                .or(Some(format!("cannot be read: {error}")))
+        }
+        Err(_) => tracing::debug!(volume = name, "measuring a volume took too long"),
+    }
+    Ok(Some((name, held)))
+}

@@ -1,0 +1,149 @@
+//! Reads and writes the file beside a volume's data that says which volume and generation the data is. Every function here blocks.
+//!
+//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled folder has it in the parent folder.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
+use parking_lot::Mutex;
+use serde_json::json;
+use skep_common::{FileContext, FileError, chain, disk, if_found};
+use skep_model::VolumeMarker;
+use skep_orchestrator::root::digest;
+use skep_orchestrator::volume::bind_mounts::is_folder;
+
+/// The folder in Docker's data root that lists the labelled folders with a marker. It outlives the node's membership.
+const FOLDER_INDEX: &str = "skep-folders";
+const MAX_BYTES: u64 = 16 << 10;
+
+/// Writers of one marker share a temporary file.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// `live` is the folder that containers mount.
+fn path(volume: &str, live: &Path) -> PathBuf {
+    match live.file_name().filter(|_| is_folder(volume)) {
+        Some(name) => live.with_file_name(format!(".{}.skep-volume", name.display())),
+        None => live.with_file_name("skep-volume.json"),
+    }
+}
+
+/// `None` if there is no marker, or if it is damaged or belongs to another name.
+pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError> {
+    let path = path(volume, live);
+    // The parent of a labelled folder may belong to a user, who could put a FIFO there.
+    let opened = File::options()
+        .read(true)
+        .custom_flags(O_NOFOLLOW | O_NONBLOCK)
+        .open(&path);
+    let Some(file) = if_found(opened).on_file("open", &path)? else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    file.take(MAX_BYTES)
+        .read_to_end(&mut bytes)
+        .on_file("read", &path)?;
+    let marker = serde_json::from_slice::<VolumeMarker>(&bytes).ok();
+    Ok(marker.filter(|marker| marker.name == volume))
+}
+
+/// The marker is on disk when this returns.
+pub fn write(marker: &VolumeMarker, live: &Path) -> Result<(), FileError> {
+    let _writing = WRITING.lock();
+    let path = path(&marker.name, live);
+    disk::replace(&path, json!(marker).to_string().as_bytes()).on_file("write", &path)
+}
+
+pub fn remove(volume: &str, live: &Path) -> Result<(), FileError> {
+    let path = path(volume, live);
+    disk::remove(&path).on_file("remove", &path)
+}
+
+/// Lets [`all`] find the marker of a labelled folder.
+pub fn index_folder(data_root: &Path, folder: &str) -> Result<(), FileError> {
+    let _writing = WRITING.lock();
+    let hash: String = digest(folder)
+        .iter()
+        .take(16)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let entry = data_root.join(FOLDER_INDEX).join(hash);
+    let written = disk::make_folder(&data_root.join(FOLDER_INDEX));
+    written
+        .and_then(|()| disk::replace(&entry, folder.as_bytes()))
+        .on_file("write", &entry)
+}
+
+/// The markers of all volumes and labelled folders on this host whose data exists. Markers that cannot be read are left out.
+pub fn all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
+    let list = |folder: PathBuf| {
+        Ok(if_found(disk::list(&folder))
+            .on_file("list", &folder)?
+            .unwrap_or_default())
+    };
+    let mut volumes = Vec::new();
+    for folder in list(data_root.join("volumes"))? {
+        let name = String::from_utf8_lossy(folder.file_name().unwrap_or_default().as_bytes());
+        volumes.push((name.into_owned(), folder.join("_data")));
+    }
+    for entry in list(data_root.join(FOLDER_INDEX))? {
+        let folder = if_found(fs::read_to_string(&entry)).on_file("read", &entry)?;
+        volumes.extend(folder.map(|folder| (folder.clone(), PathBuf::from(folder))));
+    }
+    volumes.sort();
+    let readable = volumes.iter().filter_map(|(name, live)| {
+        let log = |error: &FileError| tracing::debug!(volume = name, error = %chain(error), "cannot read a volume's marker");
+        // The marker is read first, because the folder of an external volume may hang on a dead NFS server.
+        read(name, live).inspect_err(log).ok()?.filter(|_| live.is_dir())
+    });
+    Ok(readable.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marked(name: &str, live: &Path) -> VolumeMarker {
+        let marker = VolumeMarker {
+            id: "id".to_string(),
+            name: name.to_string(),
+            generation: 7,
+            ..VolumeMarker::default()
+        };
+        fs::create_dir_all(live).unwrap();
+        write(&marker, live).unwrap();
+        marker
+    }
+
+    #[test]
+    fn markers_are_found_outside_of_the_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, folder) = (dir.path().join("docker"), dir.path().join("srv/db"));
+        let name = folder.to_str().unwrap();
+        let markers = [
+            marked(name, &folder),
+            marked("db", &root.join("volumes/db/_data")),
+        ];
+        index_folder(&root, name).unwrap();
+        fs::write(root.join("volumes/metadata.db"), "").unwrap();
+        assert_eq!(all(&root).unwrap(), markers);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+
+        fs::remove_dir(&folder).unwrap();
+        remove("db", &root.join("volumes/db/_data")).unwrap();
+        assert_eq!(all(&root).unwrap(), []);
+    }
+
+    #[test]
+    fn a_copied_or_damaged_marker_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let live = dir.path().join("_data");
+        marked("db", &live);
+        assert_eq!(read("db-copy", &live).unwrap(), None);
+        fs::write(path("db", &live), "{").unwrap();
+        assert_eq!(read("db", &live).unwrap(), None);
+    }
+}

@@ -1,0 +1,176 @@
+//! The files of one volume during a move, and the names under which data is retained. Every function here blocks.
+//!
+//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then puts the copy in place, so a task never
+//! sees a half copy. Data is never renamed onto other data: `rename(2)` replaces only an empty folder.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use skep_common::{FileContext, FileError, disk, if_found};
+use skep_model::MoveItem;
+use skep_orchestrator::volume::bind_mounts::is_folder;
+
+/// Why data is retained.
+#[derive(Clone, Copy, Debug)]
+pub enum Retained {
+    /// The source's data after a move.
+    Moved,
+    /// The source's data after a fail-over. It may have writes that the copy lacked.
+    Newer,
+    /// Data that the target node already had under the volume's name, or that a restore has replaced.
+    Replaced,
+    /// A copy that was in place on the target when the move failed.
+    Unused,
+}
+
+impl Retained {
+    /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is in UTC.
+    pub fn name(self, volume: &str, item: &MoveItem) -> String {
+        self.name_at(volume, item.created_at)
+    }
+
+    /// Like [`Retained::name`], for a time in nanoseconds since 1970.
+    pub fn name_at(self, volume: &str, at: i64) -> String {
+        let word = match self {
+            Retained::Moved => "moved",
+            Retained::Newer => "newer",
+            Retained::Replaced => "replaced",
+            Retained::Unused => "unused",
+        };
+        let time = Timestamp::from_nanosecond(at.into()).unwrap_or_default();
+        format!("{volume}.{word}-{}", time.strftime("%Y%m%d-%H%M%S"))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct VolumePaths {
+    /// The folder that containers mount.
+    pub live: PathBuf,
+    /// Exists only on the target, and only during the move.
+    pub work: PathBuf,
+}
+
+impl VolumePaths {
+    /// `number` is the volume's position in the move.
+    pub fn new(live: PathBuf, move_id: &str, number: usize) -> VolumePaths {
+        let work = live.with_file_name(format!(".skep-move-{move_id}-{number}"));
+        VolumePaths { live, work }
+    }
+
+    pub fn incoming(&self) -> PathBuf {
+        self.work.join("data")
+    }
+
+    /// This file exists once all volumes of the move have been received.
+    pub fn complete(&self) -> PathBuf {
+        self.work.join("complete")
+    }
+
+    /// This file exists if the move has created the Docker volume.
+    pub fn created(&self) -> PathBuf {
+        self.work.join("created")
+    }
+
+    /// Whether the copy has been put in place.
+    pub fn is_installed(&self) -> Result<bool, FileError> {
+        Ok(exists(&self.complete())? && !exists(&self.incoming())?)
+    }
+}
+
+/// Unlike `Path::exists`, this does not take an error for a missing file.
+pub fn exists(path: &Path) -> Result<bool, FileError> {
+    Ok(if_found(fs::symlink_metadata(path))
+        .on_file("look for", path)?
+        .is_some())
+}
+
+/// Whether the folder exists and is not empty.
+pub fn has_data(folder: &Path) -> Result<bool, FileError> {
+    let entries = if_found(fs::read_dir(folder)).on_file("list", folder)?;
+    Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
+}
+
+/// Fails unless `to` is missing or empty. The change is on disk when this returns.
+pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
+    disk::rename(from, to).on_file(&format!("rename {} to", from.display()), to)
+}
+
+/// The folder itself, or its nearest parent that exists.
+pub fn nearest(folder: &Path) -> &Path {
+    let mut parents = folder.ancestors();
+    parents
+        .find(|path| fs::symlink_metadata(path).is_ok())
+        .unwrap_or(folder)
+}
+
+/// The number of the file system that holds or would hold the folder.
+pub fn disk_of(folder: &Path) -> Result<u64, FileError> {
+    let path = nearest(folder);
+    Ok(fs::metadata(path).on_file("look at", path)?.dev())
+}
+
+/// Whether a rename from the folder into `parent` would have to cross the border of a mount, which is not possible.
+pub fn is_on_other_mount(folder: &Path, parent: &Path) -> Result<bool, skep_storage::Error> {
+    Ok(skep_storage::mount_of(nearest(folder))? != skep_storage::mount_of(nearest(parent))?)
+}
+
+/// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the path of a Docker volume.
+pub fn transfer_path(volume: &str, folder: &Path) -> Result<PathBuf, FileError> {
+    match is_folder(volume) {
+        true => Ok(folder.to_path_buf()),
+        false => fs::canonicalize(folder).on_file("resolve", folder),
+    }
+}
+
+/// Why a labelled folder must not be moved or replaced, as a text that follows its path. `own` are the folders of Docker and Skep.
+pub fn failed_path_precondition(folder: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
+    let known = nearest(folder);
+    let real = if_found(fs::canonicalize(known)).on_file("resolve", known)?;
+    if real.as_deref() != Some(known) {
+        return Ok(Some("has a symbolic link in its path".to_string()));
+    }
+    if !known.is_dir() {
+        return Ok(Some("is not a folder".to_string()));
+    }
+    let mut own = own
+        .iter()
+        .map(|own| fs::canonicalize(own).unwrap_or_else(|_| own.to_path_buf()));
+    let overlap = own.find(|own| own.starts_with(folder) || folder.starts_with(own));
+    Ok(overlap.map(|own| format!("overlaps with {}, which belongs to Docker or Skep", own.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_files_and_own_folders_fail_the_precondition() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        fs::create_dir_all(root.join("data/docker")).unwrap();
+        fs::write(root.join("file"), "").unwrap();
+        std::os::unix::fs::symlink("/etc", root.join("link")).unwrap();
+        std::os::unix::fs::symlink("/nowhere", root.join("dangling")).unwrap();
+        let failed_precondition =
+            |path: &str| failed_path_precondition(&root.join(path), &[&root.join("data/docker")]).unwrap();
+        assert_eq!(
+            (failed_precondition("data/db"), failed_precondition("new/db")),
+            (None, None)
+        );
+        for path in ["link", "link/ssh", "link/new", "dangling"] {
+            assert!(
+                failed_precondition(path).unwrap().contains("symbolic link"),
+                "{path}"
+            );
+        }
+        assert!(failed_precondition("file").unwrap().contains("not a folder"));
+        for path in ["data", "data/docker/volumes"] {
+            assert!(
+                failed_precondition(path).unwrap().contains("belongs to Docker"),
+                "{path}"
+            );
+        }
+    }
+}

@@ -1,0 +1,393 @@
+//! Finds a volume's data on this node, and changes it for a move: puts a copy in place, retains old data, and undoes that. Data
+//! of a Docker volume is kept in another Docker volume, and data of a folder in a folder beside it.
+//!
+//! Each function may be cut short at any point by a crash, and is then repeated. The only data that is ever deleted is a copy that was
+//! never in place.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bollard::models::Volume;
+use skep_common::blocking::{blocking, in_place};
+use skep_common::{FileContext, disk};
+use skep_docker::engine::Engine;
+use skep_docker::engine::volumes::is_local;
+use skep_model::MoveItem;
+use skep_orchestrator::volume::bind_mounts::{check_path, is_folder, is_within};
+
+use super::hazard::{leads_through_link, open_parent};
+use super::paths::{
+    Retained, VolumePaths, exists, failed_path_precondition, has_data, is_on_other_mount, rename,
+};
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::marker;
+
+/// A Docker volume with retained data has this label. The value is the name of the original volume.
+pub const KEPT_LABEL: &str = "skep.volume.kept";
+
+#[derive(Clone)]
+pub struct Store {
+    pub engine: Engine,
+    pub state_dir: PathBuf,
+}
+
+/// A Docker volume that exists, or any folder.
+pub struct Found {
+    pub live: PathBuf,
+    pub labels: HashMap<String, String>,
+    pub is_local: bool,
+}
+
+impl From<Volume> for Found {
+    fn from(volume: Volume) -> Found {
+        Found {
+            is_local: is_local(&volume),
+            live: PathBuf::from(volume.mountpoint),
+            labels: volume.labels,
+        }
+    }
+}
+
+impl Store {
+    pub fn new(context: &NodeContext) -> Store {
+        Store {
+            engine: context.engine.clone(),
+            state_dir: context.state_dir.clone(),
+        }
+    }
+
+    /// The host's user id for root in a container.
+    pub fn root_uid(&self) -> u32 {
+        self.engine.remap().on_host(0, 0).map_or(0, |(uid, _)| uid)
+    }
+
+    /// Fails unless the other node has the same [`Store::root_uid`].
+    pub fn ensure_same_users(&self, root_uid: u32) -> Result<(), VolumeError> {
+        let text =
+            "Docker's userns-remap differs between the two nodes, so the files would have the wrong owners";
+        if root_uid == self.root_uid() {
+            Ok(())
+        } else {
+            Err(VolumeError::permanent(text))
+        }
+    }
+
+    pub async fn find(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
+        match is_folder(volume) {
+            true => Ok(Some(Found {
+                live: PathBuf::from(volume),
+                labels: HashMap::new(),
+                is_local: true,
+            })),
+            false => Ok(self.engine.volume(volume).await?.map(Found::from)),
+        }
+    }
+
+    /// Why a move can neither read nor replace the volume. The text follows the volume's name.
+    pub async fn failed_precondition(
+        &self,
+        volume: &str,
+        found: &Found,
+    ) -> Result<Option<String>, VolumeError> {
+        if !found.is_local {
+            return Ok(Some(
+                "has a driver or options that keep its data elsewhere".to_string(),
+            ));
+        }
+        let docker = self.engine.info().await?.data_root;
+        if is_folder(volume) {
+            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
+                return Ok(Some(reason));
+            }
+        } else if in_place(|| is_on_other_mount(&found.live, &docker.join("volumes")))? {
+            return Ok(Some(
+                "is on another mount than Docker's other volumes".to_string(),
+            ));
+        }
+        let mounters = self.engine.mounters(&found.live).await?;
+        let plain = mounters.into_iter().find(|mounter| !mounter.is_task);
+        Ok(plain.map(|plain| {
+            format!(
+                "is used by the container {}, which is not a task: stop it",
+                plain.name
+            )
+        }))
+    }
+
+    async fn failed_folder_precondition(
+        &self,
+        volume: &str,
+        docker: &Path,
+    ) -> Result<Option<String>, VolumeError> {
+        let folder = Path::new(volume);
+        if check_path(volume).is_err() {
+            return Ok(Some("is not a folder that may be moved".to_string()));
+        }
+        if let Some(reason) = in_place(|| failed_path_precondition(folder, &[docker, &self.state_dir]))? {
+            return Ok(Some(reason));
+        }
+        if in_place(|| is_on_other_mount(folder, folder.parent().unwrap_or(folder)))? {
+            return Ok(Some(
+                "is a mount point: keep the data in a folder inside it".to_string(),
+            ));
+        }
+        if let Some(parent) = in_place(|| open_parent(folder))? {
+            return Ok(Some(format!(
+                "is inside {}, which others than root may change: give that folder to root, with mode 755",
+                parent.display()
+            )));
+        }
+        let writer = self.engine.writer_above(folder).await?;
+        Ok(writer.map(|name| format!("is inside a folder that the container {name} may change: stop it, or mount that folder read-only")))
+    }
+
+    /// Finds a volume that the move may read or replace.
+    pub async fn checked(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
+        let Some(found) = self.find(volume).await? else {
+            return Ok(None);
+        };
+        match self.failed_precondition(volume, &found).await? {
+            Some(reason) => Err(VolumeError::permanent(format!("{volume} {reason}"))),
+            None => Ok(Some(found)),
+        }
+    }
+
+    /// Finds a volume that a backup may read, and work beside. Unlike a move, a backup need not stop containers or rename the data.
+    pub async fn readable(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
+        if is_folder(volume) {
+            let docker = self.engine.info().await?.data_root;
+            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
+                return Err(VolumeError::permanent(format!("{volume} {reason}")));
+            }
+        }
+        self.find(volume).await
+    }
+
+    /// The folder of a volume that may be replaced. Creates a missing Docker volume with these labels.
+    pub async fn found_or_new(
+        &self,
+        volume: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, VolumeError> {
+        match self.checked(volume).await? {
+            Some(found) => Ok(found.live),
+            None => Ok(self.engine.create_volume(volume, labels).await?.mountpoint.into()),
+        }
+    }
+
+    /// Fails if any running container has mounted the folder.
+    pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), VolumeError> {
+        match self.engine.mounters(live).await?.first() {
+            Some(mounter) => Err(VolumeError::permanent(format!(
+                "the container {} uses {volume}",
+                mounter.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The move's volumes that this node has.
+    pub async fn all_paths<'a>(
+        &self,
+        item: &'a MoveItem,
+    ) -> Result<Vec<(&'a str, VolumePaths)>, VolumeError> {
+        let mut all_paths = Vec::new();
+        for (number, volume) in item.volumes.iter().enumerate() {
+            if let Some(found) = self.find(volume).await? {
+                all_paths.push((volume.as_str(), VolumePaths::new(found.live, &item.id, number)));
+            }
+        }
+        Ok(all_paths)
+    }
+
+    /// Makes the folder that receives a volume on the target, and returns it. `labels` are for a Docker volume that is new.
+    pub async fn create_incoming(
+        &self,
+        item: &MoveItem,
+        volume: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, VolumeError> {
+        let (live, is_new) = match self.checked(volume).await? {
+            Some(found) => (found.live, false),
+            None => (
+                self.engine.create_volume(volume, labels).await?.mountpoint.into(),
+                true,
+            ),
+        };
+        self.ensure_unused(volume, &live).await?;
+        let number = item
+            .volumes
+            .iter()
+            .position(|name| name == volume)
+            .unwrap_or_default();
+        let paths = VolumePaths::new(live, &item.id, number);
+        in_place(|| {
+            // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
+            let parent = paths.work.parent().unwrap_or(&paths.work);
+            fs::create_dir_all(parent).on_file("create", parent)?;
+            disk::make_folder(&paths.incoming()).on_file("create", paths.incoming())?;
+            if is_new {
+                disk::replace(&paths.created(), b"").on_file("write", paths.created())?;
+            }
+            Ok(paths.incoming())
+        })
+    }
+
+    /// Whether the target has received all volumes.
+    pub async fn has_all(&self, item: &MoveItem) -> Result<bool, VolumeError> {
+        let mut marked = 0;
+        for (_, paths) in self.all_paths(item).await? {
+            marked += usize::from(in_place(|| exists(&paths.complete()))?);
+        }
+        Ok(marked == item.volumes.len())
+    }
+
+    /// Puts the received copies in place. All marks are written before the first rename, so [`Store::has_all`] is true from then on.
+    pub async fn install(&self, item: &MoveItem) -> Result<(), VolumeError> {
+        let all_paths = self.all_paths(item).await?;
+        if all_paths.len() < item.volumes.len() {
+            return Err(VolumeError::permanent(
+                "somebody has removed a volume during the move",
+            ));
+        }
+        for (volume, paths) in &all_paths {
+            in_place(|| ensure_plain_mounts(item, volume, paths))?;
+        }
+        for (_, paths) in &all_paths {
+            in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
+        }
+        for (volume, paths) in &all_paths {
+            if !in_place(|| paths.is_installed())? {
+                self.ensure_unused(volume, &paths.live).await?;
+                self.keep(volume, &paths.live, &Retained::Replaced.name(volume, item))
+                    .await?;
+                in_place(|| rename(&paths.incoming(), &paths.live))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the target's work folders. After a failed move, first puts back what the target had before.
+    pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, VolumeError> {
+        for (volume, paths) in self.all_paths(item).await? {
+            if !in_place(|| exists(&paths.work))? {
+                continue;
+            }
+            if !is_moved {
+                self.undo(item, volume, &paths).await?;
+            }
+            let is_needless = !is_moved && in_place(|| exists(&paths.created()))?;
+            let work = paths.work.clone();
+            blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
+            if is_needless {
+                self.remove_if_empty(volume).await?;
+            }
+        }
+        self.kept(item, &[Retained::Replaced, Retained::Unused]).await
+    }
+
+    async fn undo(&self, item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
+        // The copy is kept, because a task may have written to it if the managers were restored from an old backup.
+        if in_place(|| paths.is_installed())? {
+            self.ensure_unused(volume, &paths.live).await?;
+            self.keep(volume, &paths.live, &Retained::Unused.name(volume, item))
+                .await?;
+        }
+        in_place(|| disk::remove(&paths.complete())).on_file("remove", paths.complete())?;
+        let replaced = Retained::Replaced.name(volume, item);
+        if let Some(folder) = self.with_data(&replaced).await? {
+            in_place(|| rename(&folder, &paths.live))?;
+        }
+        self.remove_if_empty(&replaced).await?;
+        restore_folder(volume, &paths.live)
+    }
+
+    /// Takes the source's data out of the reach of tasks.
+    pub async fn retain_data(&self, item: &MoveItem) -> Result<Vec<String>, VolumeError> {
+        let reason = if item.replication_id.is_some() {
+            Retained::Newer
+        } else {
+            Retained::Moved
+        };
+        for (volume, paths) in self.all_paths(item).await? {
+            let name = reason.name(volume, item);
+            if self.with_data(&name).await?.is_none() {
+                self.ensure_unused(volume, &paths.live).await?;
+                self.keep(volume, &paths.live, &name).await?;
+            }
+            self.remove_if_empty(volume).await?;
+        }
+        self.kept(item, &[reason]).await
+    }
+
+    /// Renames the data in `live`, if there is any, into the volume or folder `name`. Removes the marker first, so that
+    /// whatever comes into `live` next is not taken for this data.
+    pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
+        in_place(|| marker::remove(volume, live))?;
+        if !in_place(|| has_data(live))? {
+            return Ok(());
+        }
+        let labels = HashMap::from([(KEPT_LABEL.to_string(), volume.to_string())]);
+        let folder = match is_folder(volume) {
+            true => name.to_string(),
+            false => self.engine.create_volume(name, labels).await?.mountpoint,
+        };
+        Ok(in_place(|| rename(live, Path::new(&folder)))?)
+    }
+
+    /// The folder of this volume, if there is data in it.
+    pub async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, VolumeError> {
+        match self.find(volume).await? {
+            Some(found) if in_place(|| has_data(&found.live))? => Ok(Some(found.live)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it, because they hold the logs.
+    async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
+        let Some(found) = self.find(volume).await?.filter(|_| !is_folder(volume)) else {
+            return Ok(());
+        };
+        restore_folder(volume, &found.live)?;
+        if !in_place(|| has_data(&found.live))? {
+            self.engine.remove_unused_volume(volume).await?;
+        }
+        Ok(())
+    }
+
+    async fn kept(&self, item: &MoveItem, reasons: &[Retained]) -> Result<Vec<String>, VolumeError> {
+        let mut kept = Vec::new();
+        for volume in &item.volumes {
+            for reason in reasons {
+                let name = reason.name(volume, item);
+                kept.extend(self.with_data(&name).await?.map(|_| name));
+            }
+        }
+        Ok(kept)
+    }
+}
+
+/// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a task any folder of this host.
+fn ensure_plain_mounts(item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
+    if !exists(&paths.incoming())? {
+        return Ok(());
+    }
+    for path in item.needed_paths.iter().filter(|path| is_within(path, volume)) {
+        if leads_through_link(&paths.incoming(), &path[volume.len()..])? {
+            return Err(VolumeError::permanent(format!(
+                "a task mounts {path}, which leads through a symbolic link"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Docker expects the folder of each of its volumes to exist. A labelled folder stays away, so that a task cannot start on it.
+fn restore_folder(volume: &str, live: &Path) -> Result<(), VolumeError> {
+    if !is_folder(volume) {
+        in_place(|| fs::create_dir_all(live)).on_file("create", live)?;
+    }
+    Ok(())
+}

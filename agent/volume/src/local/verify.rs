@@ -1,0 +1,94 @@
+//! Compares a volume on this node with what the managers expect, and marks its data. The rules are in
+//! `swarm/src/core/volume_records/node.rs`.
+
+use std::path::PathBuf;
+
+use skep_common::FileError;
+use skep_common::blocking::blocking;
+use skep_model::{VolumeItem, VolumeMarker};
+use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_orchestrator::volume::records::node::{OnDisk, Step, step};
+
+use super::marker;
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::paths::{exists, has_data};
+use crate::local::store::Store;
+
+/// The outer error comes from Docker, and the inner one from the disk.
+pub async fn inspect(store: &Store, name: &str) -> Result<Result<OnDisk, FileError>, VolumeError> {
+    let Some(found) = store.find(name).await? else {
+        return Ok(Ok(OnDisk::default()));
+    };
+    let name = name.to_string();
+    let read = move || {
+        // A bind mount may name a file.
+        if !found.is_local || found.live.is_file() {
+            return Ok(OnDisk {
+                is_external: true,
+                ..OnDisk::default()
+            });
+        }
+        Ok(OnDisk {
+            is_external: false,
+            exists: exists(&found.live)?,
+            has_data: has_data(&found.live)?,
+            marker: marker::read(&name, &found.live)?,
+        })
+    };
+    Ok(blocking(read).await)
+}
+
+/// Writes a marker beside the volume's data.
+pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError> {
+    let name = marker.name.clone();
+    let found = store.find(&name).await?;
+    let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {name}")))?;
+    let data_root: Option<PathBuf> = match is_folder(&name) {
+        true => Some(store.engine.info().await?.data_root),
+        false => None,
+    };
+    let write = move || {
+        data_root.map_or(Ok(()), |root| marker::index_folder(&root, &name))?;
+        marker::write(&marker, &found.live)
+    };
+    Ok(blocking(write).await?)
+}
+
+/// Checks that the volume has its valid data, so that a backup, a copy or a move may read it. Returns its item.
+///
+/// # Errors
+/// The volume is missing, has other data, or waits for a person's choice. The text is for users.
+pub async fn verify(store: &Store, context: &NodeContext, name: &str) -> Result<VolumeItem, VolumeError> {
+    let item = context.desired.borrow().items.volumes.get(name).cloned();
+    let item = item.ok_or_else(|| {
+        VolumeError::transient(format!("the managers have no record of {name} on this node"))
+    })?;
+    match step(&item, &inspect(store, name).await??) {
+        Step::Use => {}
+        Step::Mark => mark(store, item.expected.clone()).await?,
+        Step::Create => return Err(VolumeError::permanent(format!("there is no volume {name}"))),
+        Step::Reset | Step::Restore => {
+            return Err(VolumeError::transient(format!("{name} waits for its new data")));
+        }
+        Step::Wait(reason) => return Err(VolumeError::transient(reason)),
+    }
+    Ok(item)
+}
+
+/// Notes that the volume's data is at least as new as the backup with this number.
+///
+/// # Errors
+/// The data is no longer the one that `item` describes.
+pub async fn note_backup(store: &Store, item: &VolumeItem, number: u64) -> Result<VolumeMarker, VolumeError> {
+    let name = &item.expected.name;
+    let disk = inspect(store, name).await??;
+    let marker = disk
+        .marker
+        .filter(|marker| disk.exists && marker.satisfies(&item.expected));
+    let mut marker =
+        marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced during the backup")))?;
+    marker.backup_number = marker.backup_number.max(number);
+    mark(store, marker.clone()).await?;
+    Ok(marker)
+}

@@ -1,0 +1,66 @@
+//! Runs this node's roles in moves of volumes (`skep volume move`). The leader decides the phases (`swarm/src/core/plan/moves.rs`).
+//! This file starts one async task for each move, and reports each task's status to the managers.
+//!
+//! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They reach the outside world only through `host.rs`,
+//! which uses `link.rs` and `listener.rs` for connections, `store.rs` for the data's paths, and the crate `skep-volume` for the copy itself.
+//! `inventory.rs` measures volumes.
+//!
+//! An agent keeps nothing of a move in memory that it cannot find out again. After a restart, it goes on from the phase in its items
+//! and from the files on its disk.
+
+mod host;
+mod source;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use skep_model::{MoveItem, MoveStatus, ReportMove};
+use tokio::sync::watch;
+
+use crate::context::NodeContext;
+use crate::local::store::Store;
+use crate::report::report;
+use crate::task_set::TaskSet;
+use crate::transport::listener::Listener;
+use host::Host;
+
+/// Runs while the node is in a swarm.
+pub async fn run(context: NodeContext, listener: Listener) {
+    let mut desired = context.desired.clone();
+    let mut tasks = TaskSet::default();
+    loop {
+        let now = desired.borrow_and_update().clone();
+        // The items from the ledger may show a phase that is long over, so only the managers' items count.
+        if now.complete {
+            tasks.follow(&now.items.moves, |item| {
+                run_move(Store::new(&context), context.clone(), listener.clone(), item)
+            });
+        }
+        if desired.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn run_move(store: Store, context: NodeContext, listener: Listener, item: watch::Receiver<MoveItem>) {
+    let MoveItem {
+        id,
+        is_source,
+        volumes,
+        ..
+    } = item.borrow().clone();
+    tracing::info!(id, is_source, ?volumes, "taking part in a move of volumes");
+    let status = watch::Sender::new(MoveStatus::default());
+    let host = Host::new(store, context.clone(), listener, item.clone());
+    let work = async {
+        match is_source {
+            true => source::run(&host, item, &status).await,
+            false => target::run(&host, item, &status).await,
+        }
+    };
+    let send = |status: MoveStatus| {
+        let (id, node_id) = (id.clone(), context.node_id.clone());
+        context.client.report_move(ReportMove { id, node_id, status })
+    };
+    tokio::join!(work, report(status.subscribe(), send));
+}

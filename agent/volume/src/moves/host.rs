@@ -1,0 +1,223 @@
+//! Connects the steps of `source.rs` and `target.rs` to the real node: Docker, the disk, the network and the copy.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{select_all, try_join_all};
+use parking_lot::Mutex;
+use skep_common::blocking::in_place;
+use skep_docker::engine::own_image;
+use skep_host::causes::chain;
+use skep_model::{MoveItem, MoveStatus};
+use skep_orchestrator::volume::bind_mounts::is_within;
+use skep_storage::worker::Sender;
+use skep_storage::{Options, Progress};
+use tokio::sync::{mpsc, watch};
+
+use super::source::Source;
+use super::target::Target;
+use crate::context::NodeContext;
+use crate::error::{VolumeError, ensure_complete};
+use crate::local::paths::{VolumePaths, exists, transfer_path};
+use crate::local::store::Store;
+use crate::local::verify::verify;
+use crate::process::TRANSFER;
+use crate::replication::store::StandbyStore;
+use crate::transport::link::{self, Connection, Handshake};
+use crate::transport::listener::Listener;
+
+/// The longest time that a pull may make no progress.
+const PULL_SILENCE: Duration = Duration::from_secs(60);
+
+pub struct Host {
+    store: Store,
+    context: NodeContext,
+    listener: Listener,
+    item: watch::Receiver<MoveItem>,
+    figures: Mutex<Figures>,
+}
+
+/// The progress of the source's current session.
+#[derive(Default)]
+struct Figures {
+    volumes: Vec<watch::Receiver<Progress>>,
+    is_relayed: bool,
+}
+
+impl Host {
+    pub fn new(
+        store: Store,
+        context: NodeContext,
+        listener: Listener,
+        item: watch::Receiver<MoveItem>,
+    ) -> Host {
+        let figures = Mutex::default();
+        Host {
+            store,
+            context,
+            listener,
+            item,
+            figures,
+        }
+    }
+
+    fn item(&self) -> MoveItem {
+        self.item.borrow().clone()
+    }
+}
+
+#[async_trait]
+impl Source for Host {
+    type Session = Vec<Sender>;
+
+    async fn connect(&self) -> Result<Vec<Sender>, VolumeError> {
+        let item = self.item();
+        let (mut senders, mut figures) = (Vec::new(), Figures::default());
+        for (number, volume) in item.volumes.iter().enumerate() {
+            let found = self.store.checked(volume).await?;
+            let found =
+                found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
+            verify(&self.store, &self.context, volume).await?;
+            let handshake = Handshake {
+                id: item.id.clone(),
+                volume: volume.clone(),
+                labels: found.labels,
+                root_uid: self.store.root_uid(),
+                ..Handshake::default()
+            };
+            let line = link::dial(
+                &self.context,
+                &item.peer,
+                item.target.port,
+                &handshake,
+                &mut figures.is_relayed,
+            )
+            .await?;
+            // The target has made its work folder by now. If this node sees that folder, a rename here would take the target's data.
+            let paths = VolumePaths::new(found.live, &item.id, number);
+            if in_place(|| exists(&paths.work))? {
+                return Err(VolumeError::permanent(format!(
+                    "{volume} is on a file system that {} shares",
+                    item.peer.name
+                )));
+            }
+            let (progress, seen) = watch::channel(Progress::default());
+            figures.volumes.push(seen);
+            let folder = in_place(|| transfer_path(volume, &paths.live))?;
+            senders.push(
+                TRANSFER
+                    .start_sender(line, folder, Options::default(), progress)
+                    .await?,
+            );
+        }
+        *self.figures.lock() = figures;
+        Ok(senders)
+    }
+
+    async fn catch_up(&self, senders: &mut Vec<Sender>) -> Result<(), VolumeError> {
+        let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
+        ensure_complete(&try_join_all(passes).await?)?;
+        // A small volume has changed while a large one was copied.
+        if senders.len() > 1 {
+            let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
+            try_join_all(passes).await?;
+        }
+        Ok(())
+    }
+
+    async fn broken(&self, senders: &mut Vec<Sender>) -> VolumeError {
+        let mut ends = Vec::new();
+        for sender in senders {
+            ends.push(Box::pin(sender.broken()));
+        }
+        select_all(ends).await.0.into()
+    }
+
+    async fn finish(&self, senders: Vec<Sender>) -> Result<(), VolumeError> {
+        let item = self.item();
+        for (volume, paths) in self.store.all_paths(&item).await? {
+            self.store.ensure_unused(volume, &paths.live).await?;
+        }
+        let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
+        ensure_complete(&try_join_all(passes).await?)
+    }
+
+    async fn retain_data(&self) -> Result<Vec<String>, VolumeError> {
+        self.store.retain_data(&self.item()).await
+    }
+
+    fn progress(&self, status: &mut MoveStatus) {
+        let figures = self.figures.lock();
+        let all: Vec<Progress> = figures.volumes.iter().map(|volume| *volume.borrow()).collect();
+        status.pass = all.iter().map(|one| one.pass).min().unwrap_or(0);
+        status.total_bytes = all.iter().map(|one| one.to_read).sum();
+        status.done_bytes = all.iter().map(|one| one.read).sum();
+        status.sent_bytes = all.iter().map(|one| one.sent).sum();
+        status.is_relayed = figures.is_relayed;
+    }
+}
+
+#[async_trait]
+impl Target for Host {
+    type Connection = Connection;
+
+    async fn prepare(&self) -> Result<(), VolumeError> {
+        let (item, engine) = (self.item(), &self.store.engine);
+        let arrives = |path: &str| item.volumes.iter().any(|folder| is_within(path, folder));
+        for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
+            if !in_place(|| exists(Path::new(path)))? {
+                return Err(VolumeError::permanent(format!(
+                    "{path} does not exist, and a task mounts it"
+                )));
+            }
+        }
+        for image in &item.images {
+            if own_image::is_own(&image.name) || engine.has_image(&image.name).await? {
+                continue;
+            }
+            let pulled = engine
+                .pull(&image.name, image.auth.as_deref(), PULL_SILENCE)
+                .await;
+            pulled.map_err(|error| {
+                VolumeError::permanent(format!("cannot pull {}: {}", image.name, chain(&error)))
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn has_all(&self) -> Result<bool, VolumeError> {
+        self.store.has_all(&self.item()).await
+    }
+
+    async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Connection)>) {
+        self.listener.open(self.item().id).await
+    }
+
+    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError> {
+        let standby_store = StandbyStore::new(self.store.clone(), self.context.cluster_id.clone());
+        standby_store.unpack(replication_id, &self.item()).await
+    }
+
+    async fn receive(&self, connection: Connection) -> Result<(), VolumeError> {
+        let Handshake {
+            volume,
+            labels,
+            root_uid,
+            ..
+        } = connection.handshake.clone();
+        self.store.ensure_same_users(root_uid)?;
+        let folder = self.store.create_incoming(&self.item(), &volume, labels).await?;
+        let folder = in_place(|| transfer_path(&volume, &folder))?;
+        let line = connection.welcome().await?;
+        Ok(TRANSFER.receive(line, folder, Options::default()).await?)
+    }
+
+    async fn install(&self) -> Result<(), VolumeError> {
+        self.store.install(&self.item()).await
+    }
+
+    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError> {
+        self.store.clean_up(&self.item(), is_moved).await
+    }
+}

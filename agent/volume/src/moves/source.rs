@@ -1,0 +1,146 @@
+//! The source's steps in a move: connect, copy until little is left, wait for the tasks to stop, send the rest, and retain the old
+//! data. Decides when the source connects again, and when it gives up.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_common::publish::publish;
+use skep_model::{MoveItem, MovePhase, MoveStatus};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
+
+/// How many connections may break in one move. Without a limit, a bad network could keep the tasks stopped for ever.
+pub const MAX_BREAKS: usize = 10;
+/// The pause between passes while the leader does not stop the tasks yet, for example because a job runs.
+pub const NEXT_PASS: Duration = Duration::from_secs(10);
+/// How long the target may take to confirm the last pass to the managers. A target that restarted just then needs another last pass.
+pub const CONFIRMATION: Duration = Duration::from_secs(10);
+/// Each report of progress is an entry in the Raft log.
+const PROGRESS: Duration = Duration::from_secs(1);
+
+/// The outside world of the source.
+#[async_trait]
+pub trait Source: Sync {
+    /// The open connections for all volumes of the move.
+    type Session: Send;
+
+    async fn connect(&self) -> Result<Self::Session, VolumeError>;
+    /// Makes passes until another one would not shorten the last pass.
+    async fn catch_up(&self, session: &mut Self::Session) -> Result<(), VolumeError>;
+    /// Waits until a connection breaks.
+    async fn broken(&self, session: &mut Self::Session) -> VolumeError;
+    /// Makes the last pass. Fails if a container still uses a volume.
+    async fn finish(&self, session: Self::Session) -> Result<(), VolumeError>;
+    /// Returns the names under which the data is kept. May be repeated.
+    async fn retain_data(&self) -> Result<Vec<String>, VolumeError>;
+    /// Writes the figures of the current session into `status`.
+    fn progress(&self, status: &mut MoveStatus);
+}
+
+pub async fn run(host: &impl Source, item: watch::Receiver<MoveItem>, status: &watch::Sender<MoveStatus>) {
+    let sending = async {
+        tokio::select! {
+            sent = send(host, &item, status) => sent,
+            () = show_progress(host, status) => Ok(()),
+        }
+    };
+    until_decided(&item, status, sending).await;
+    let is_moved = item.borrow().phase() == MovePhase::Moved;
+    if is_moved {
+        status.send_modify(|status| host.progress(status));
+        clean_up(status, || host.retain_data()).await;
+    }
+}
+
+async fn show_progress(host: &impl Source, status: &watch::Sender<MoveStatus>) {
+    let mut ticks = interval(PROGRESS);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let mut now = status.borrow().clone();
+        host.progress(&mut now);
+        publish(status, now);
+    }
+}
+
+async fn send(
+    host: &impl Source,
+    item: &watch::Receiver<MoveItem>,
+    status: &watch::Sender<MoveStatus>,
+) -> Result<(), VolumeError> {
+    let mut last = String::new();
+    for _ in 0..MAX_BREAKS {
+        let Some(session) = connect(host, item).await? else {
+            return Ok(());
+        };
+        match copy(host, session, item, status).await {
+            Ok(())
+                if timeout(CONFIRMATION, until(item, |item| item.target.is_complete))
+                    .await
+                    .is_ok() =>
+            {
+                return Ok(());
+            }
+            Ok(()) => last = "the target did not confirm the last pass".to_string(),
+            Err(error) if error.is_transient => last = error.text,
+            Err(error) => return Err(error),
+        }
+        tracing::info!(error = last, "a move of volumes connects again");
+        status.send_modify(|status| status.is_ready = false);
+        sleep(RETRY_DELAY).await;
+    }
+    Err(VolumeError::permanent(format!(
+        "the copy broke off {MAX_BREAKS} times: {last}"
+    )))
+}
+
+/// `None`: the target has everything already.
+async fn connect<S: Source>(
+    host: &S,
+    item: &watch::Receiver<MoveItem>,
+) -> Result<Option<S::Session>, VolumeError> {
+    let mut failing_since = None;
+    loop {
+        // The target may take long to pull images. If it dies meanwhile, the leader ends the move.
+        until(item, |item| item.target.is_ready || item.target.is_complete).await;
+        let is_complete = item.borrow().target.is_complete;
+        if is_complete {
+            return Ok(None);
+        }
+        let began = Instant::now();
+        match host.connect().await {
+            Ok(session) => return Ok(Some(session)),
+            Err(error)
+                if error.is_transient && failing_since.get_or_insert(began).elapsed() < RETRY_TIMEOUT =>
+            {
+                sleep(RETRY_DELAY).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn copy<S: Source>(
+    host: &S,
+    mut session: S::Session,
+    item: &watch::Receiver<MoveItem>,
+    status: &watch::Sender<MoveStatus>,
+) -> Result<(), VolumeError> {
+    let has_stopped = |item: &MoveItem| item.phase() == MovePhase::Sending;
+    let is_last = || has_stopped(&item.borrow());
+    while !is_last() {
+        host.catch_up(&mut session).await?;
+        status.send_modify(|status| {
+            status.is_ready = true;
+            host.progress(status);
+        });
+        tokio::select! {
+            () = until(item, has_stopped) => {}
+            error = host.broken(&mut session) => return Err(error),
+            () = sleep(NEXT_PASS) => {}
+        }
+    }
+    host.finish(session).await
+}

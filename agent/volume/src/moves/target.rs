@@ -1,0 +1,123 @@
+//! The target's steps in a move: get ready, receive each volume beside its place, put all of them in place, and clean up. Decides when
+//! the copy counts as complete.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use skep_model::{MoveItem, MovePhase, MoveStatus};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
+
+/// The outside world of the target.
+#[async_trait]
+pub trait Target: Sync {
+    /// A connection from the source for one volume.
+    type Connection: Send;
+
+    /// Checks that the tasks can start here, and pulls their images.
+    async fn prepare(&self) -> Result<(), VolumeError>;
+    /// Whether an earlier run of the agent has received everything.
+    async fn has_all(&self) -> Result<bool, VolumeError>;
+    /// Returns the TCP port, and the connections with the numbers of their volumes. Listening ends when the receiver is dropped.
+    async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
+    /// Succeeds only after the source's last pass, with the data on disk.
+    async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
+    /// For a fail-over: takes the data from this node's copy instead. May be repeated.
+    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
+    /// Records that everything was received, and puts the copies in place. May be repeated.
+    async fn install(&self) -> Result<(), VolumeError>;
+    /// After a failed move, puts back what was there before. Returns the names of retained data. May be repeated.
+    async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError>;
+}
+
+pub async fn run(host: &impl Target, item: watch::Receiver<MoveItem>, status: &watch::Sender<MoveStatus>) {
+    until_decided(&item, status, take(host, &item, status)).await;
+    let is_moved = item.borrow().phase() == MovePhase::Moved;
+    clean_up(status, || host.clean_up(is_moved)).await;
+}
+
+async fn take(
+    host: &impl Target,
+    item: &watch::Receiver<MoveItem>,
+    status: &watch::Sender<MoveStatus>,
+) -> Result<(), VolumeError> {
+    if !with_retries(|| host.has_all()).await? {
+        with_retries(|| host.prepare()).await?;
+        let MoveItem {
+            volumes,
+            replication_id,
+            ..
+        } = item.borrow().clone();
+        if let Some(replication_id) = replication_id {
+            with_retries(|| host.unpack(&replication_id)).await?;
+        } else {
+            let (port, connections) = host.listen().await;
+            status.send_modify(|status| (status.is_ready, status.port) = (true, port.into()));
+            receive_all(host, connections, volumes.len()).await?;
+        }
+    }
+    // The source may hear of this phase sooner than the target does.
+    until(item, |item| item.phase() == MovePhase::Sending).await;
+    with_retries(|| host.install()).await?;
+    status.send_modify(|status| status.is_complete = true);
+    Ok(())
+}
+
+/// Repeats a step while its error is transient. For example, Docker may still be starting after a reboot.
+async fn with_retries<T, F: Future<Output = Result<T, VolumeError>>>(
+    step: impl Fn() -> F,
+) -> Result<T, VolumeError> {
+    let began = Instant::now();
+    loop {
+        match step().await {
+            Err(error) if error.is_transient && began.elapsed() < RETRY_TIMEOUT => {}
+            other => return other,
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+type Sessions<'a> = Vec<Option<BoxFuture<'a, Result<(), VolumeError>>>>;
+
+/// Ends when the newest connection for each volume has delivered a last pass. A new connection replaces the volume's old connection.
+async fn receive_all<T: Target>(
+    host: &T,
+    mut connections: mpsc::Receiver<(usize, T::Connection)>,
+    count: usize,
+) -> Result<(), VolumeError> {
+    let mut sessions: Sessions = (0..count).map(|_| None).collect();
+    let mut is_complete = vec![false; count];
+    while is_complete.contains(&false) {
+        tokio::select! {
+            Some((number, connection)) = connections.recv() => {
+                is_complete[number] = false;
+                sessions[number] = Some(host.receive(connection));
+            }
+            (number, result) = next_end(&mut sessions) => match result {
+                Ok(()) => is_complete[number] = true,
+                Err(error) if error.is_transient => tracing::info!(error = error.text, "a move of volumes waits for its source"),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs all sessions until one ends, and removes that session.
+async fn next_end(sessions: &mut Sessions<'_>) -> (usize, Result<(), VolumeError>) {
+    poll_fn(|context| {
+        for (number, session) in sessions.iter_mut().enumerate() {
+            if let Some(Poll::Ready(result)) = session.as_mut().map(|session| session.as_mut().poll(context))
+            {
+                *session = None;
+                return Poll::Ready((number, result));
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}

@@ -1,0 +1,189 @@
+//! Tests how `store.rs` puts copies in place and retains data, with real folders. Each step is broken off at every question to
+//! Docker, and is then repeated or undone.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
+
+use skep_docker::engine::Engine;
+use skep_model::MoveItem;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixListener;
+
+use crate::local::paths::VolumePaths;
+use crate::local::store::Store;
+
+const NO_CONTAINERS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n[]";
+
+/// A node with the folders `a` and `b`, which hold `old`.
+struct Node {
+    root: TempDir,
+    store: Store,
+    item: MoveItem,
+    /// Docker fails to answer once when this reaches 0.
+    answers: Arc<AtomicIsize>,
+}
+
+impl Node {
+    fn new() -> Node {
+        let root = tempfile::tempdir().unwrap();
+        let (socket, answers) = (root.path().join("engine.sock"), Arc::new(AtomicIsize::new(-1)));
+        let (listener, left) = (UnixListener::bind(&socket).unwrap(), answers.clone());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                if left.fetch_sub(1, Ordering::Relaxed) != 0 {
+                    stream.write_all(NO_CONTAINERS).await.unwrap();
+                }
+            }
+        });
+        let folders = ["a", "b"].map(|name| root.path().join("data").join(name));
+        folders.iter().for_each(|folder| fill(folder.clone(), "old"));
+        let item = MoveItem {
+            id: "m".into(),
+            volumes: folders
+                .iter()
+                .map(|folder| folder.display().to_string())
+                .collect(),
+            ..MoveItem::default()
+        };
+        let store = Store {
+            engine: Engine::new(socket),
+            state_dir: PathBuf::new(),
+        };
+        Node {
+            root,
+            store,
+            item,
+            answers,
+        }
+    }
+
+    /// A target that has received `new` for both folders.
+    fn target() -> Node {
+        let node = Node::new();
+        for (number, volume) in node.item.volumes.iter().enumerate() {
+            fill(VolumePaths::new(volume.into(), "m", number).incoming(), "new");
+        }
+        node
+    }
+
+    fn break_after(&self, answers: isize) {
+        self.answers.store(answers, Ordering::Relaxed);
+    }
+
+    /// Each folder as `NAME=CONTENT`, without the time in the name.
+    fn folders(&self) -> String {
+        let entries = fs::read_dir(self.root.path().join("data"))
+            .unwrap()
+            .map(Result::unwrap);
+        let read = |entry: fs::DirEntry| {
+            let name = entry
+                .file_name()
+                .into_string()
+                .unwrap()
+                .replace("-19700101-000000", "");
+            (
+                name,
+                fs::read_to_string(entry.path().join("file")).unwrap_or_default(),
+            )
+        };
+        let all: BTreeMap<String, String> = entries.map(read).collect();
+        let all: Vec<String> = all
+            .iter()
+            .map(|(name, content)| format!("{name}={content}"))
+            .collect();
+        all.join(" ")
+    }
+}
+
+fn fill(folder: PathBuf, content: &str) {
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(folder.join("file"), content).unwrap();
+}
+
+#[tokio::test]
+async fn an_installation_that_broke_off_is_completed() {
+    for answers in 0..3 {
+        let node = Node::target();
+        assert!(!node.store.has_all(&node.item).await.unwrap());
+        node.break_after(answers);
+        assert_eq!(node.store.install(&node.item).await.is_ok(), answers == 2);
+        assert!(node.store.has_all(&node.item).await.unwrap());
+        node.break_after(-1);
+        node.store.install(&node.item).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(node.store.clean_up(&node.item, true).await.unwrap().len(), 2);
+            assert_eq!(node.folders(), "a=new a.replaced=old b=new b.replaced=old");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_move_puts_the_old_data_back_and_deletes_no_copy_that_was_in_place() {
+    let outcomes = [
+        "a=old b=old",
+        "a=old a.unused=new b=old",
+        "a=old a.unused=new b=old b.unused=new",
+    ];
+    for (installed, outcome) in (0..).zip(outcomes) {
+        for undone in 0..=installed {
+            let node = Node::target();
+            node.break_after(installed);
+            assert_eq!(node.store.install(&node.item).await.is_ok(), installed == 2);
+            node.break_after(undone);
+            assert_eq!(
+                node.store.clean_up(&node.item, false).await.is_ok(),
+                undone == installed
+            );
+            node.break_after(-1);
+            node.store.clean_up(&node.item, false).await.unwrap();
+            assert_eq!(node.folders(), outcome);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_source_retains_its_data_only_once() {
+    let node = Node::new();
+    node.break_after(1);
+    assert!(node.store.retain_data(&node.item).await.is_err());
+    assert_eq!(node.store.retain_data(&node.item).await.unwrap().len(), 2);
+    assert_eq!(node.folders(), "a.moved=old b.moved=old");
+    // The data has come back. Managers that were restored from a backup ask for the same step again.
+    fill(PathBuf::from(&node.item.volumes[0]), "new");
+    node.store.retain_data(&node.item).await.unwrap();
+    assert_eq!(node.folders(), "a=new a.moved=old b.moved=old");
+}
+
+#[tokio::test]
+async fn data_is_never_renamed_onto_other_data() {
+    let node = Node::target();
+    fill(
+        format!("{}.replaced-19700101-000000", node.item.volumes[0]).into(),
+        "other",
+    );
+    assert!(!node.store.install(&node.item).await.unwrap_err().is_transient);
+    assert!(node.folders().contains("a=old a.replaced=other b=old"));
+}
+
+#[tokio::test]
+async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
+    let mut node = Node::new();
+    let live = PathBuf::from(&node.item.volumes[0]);
+    let paths = VolumePaths::new(live.clone(), "m", 0);
+    fs::create_dir_all(paths.incoming()).unwrap();
+    std::os::unix::fs::symlink("/", paths.incoming().join("db")).unwrap();
+    node.item.needed_paths = vec![format!("{}/db", live.display())];
+    let refused = node.store.install(&node.item).await.unwrap_err();
+    assert!(
+        refused
+            .text
+            .ends_with("/a/db, which leads through a symbolic link"),
+        "{refused:?}"
+    );
+    assert!(!paths.complete().exists() && !live.join("db").exists());
+}

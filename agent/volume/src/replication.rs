@@ -1,0 +1,214 @@
+//! Asynchronous replication of volumes to standby nodes. The leader decides which copies exist (`swarm/src/core/volume_replication.rs`). This file runs that
+//! decision on the leader, starts one async task for each copy of this node, and removes the copies that the swarm has dropped.
+//!
+//! - `source.rs` decides when the source makes a round and when it connects again. `rounds.rs` makes one round, with the freeze.
+//! - `standby.rs` receives a copy, and sends a recovery point back for a restore. `store.rs` knows where the copies are on the disk.
+//! - `requests.rs` answers the `skep volume` commands. A fail-over is a move (`moves/`), and `leases.rs` makes an automatic one safe.
+
+pub mod requests;
+pub mod rounds;
+mod source;
+mod standby;
+pub mod store;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_host::causes::chain;
+use skep_manager::leading::leading;
+use skep_manager::{Clock, Manager};
+use skep_model::desired::Desired;
+use skep_model::id::object_id;
+use skep_model::{Change, Items, ReplicationItem, ReplicationStatus, ReportReplication};
+use skep_orchestrator::volume::replication::plan::plan;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+use crate::local::store::Store;
+use crate::report::report;
+use crate::task_set::TaskSet;
+use crate::transport::listener::Listener;
+use rounds::Rounds;
+use store::StandbyStore;
+
+/// The leader's shortest pause between two plans. In a large swarm, the pause is this many times as long as a plan takes.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const BACKOFF_FACTOR: u32 = 50;
+const SWEEP: Duration = Duration::from_secs(3600);
+/// The managers refuse long reports.
+const MAX_CHARACTERS: usize = 1000;
+
+/// Runs while the node is in a swarm.
+pub async fn run(context: NodeContext, listener: Listener) {
+    let decide = |manager| decide(manager, context.clock.clone());
+    let leading = leading(&context.node_id, context.manager.clone(), decide);
+    let standby_store = &StandbyStore::new(Store::new(&context), context.cluster_id.clone());
+    let start = |generation, item| {
+        run_replication(
+            context.clone(),
+            listener.clone(),
+            standby_store.clone(),
+            generation,
+            item,
+        )
+    };
+    let sweep = |items: Arc<Items>, dropped| async move {
+        standby_store
+            .sweep(
+                |id| items.replications.contains_key(id),
+                &dropped,
+                generation_of(&items),
+            )
+            .await
+    };
+    tokio::join!(leading, reconcile(context.desired.clone(), start, sweep));
+}
+
+async fn decide(manager: Arc<Manager>, clock: Clock) {
+    loop {
+        let (began, state) = (Instant::now(), manager.state().borrow().clone());
+        let planned = plan(&state, clock.now(), &mut || object_id(rand::random()));
+        let pause = POLL_INTERVAL.max(BACKOFF_FACTOR * began.elapsed());
+        if let Some(planned) = planned
+            && let Err(error) = manager.propose_as_leader(Change::PlanReplication(planned)).await
+        {
+            tracing::info!(error = %chain(&error), "cannot change the copies of volumes");
+        }
+        sleep(pause).await;
+    }
+}
+
+fn generation_of(items: &Items) -> u64 {
+    items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
+}
+
+/// Runs `start` for each copy, with the swarm's generation. Runs `sweep` regularly, and with the ids of the
+/// copies that the managers have dropped.
+async fn reconcile<C, S>(
+    mut desired: watch::Receiver<Desired>,
+    start: impl Fn(u64, watch::Receiver<ReplicationItem>) -> C,
+    sweep: impl Fn(Arc<Items>, BTreeSet<String>) -> S,
+) where
+    C: Future<Output = ()> + Send + 'static,
+    S: Future<Output = Result<(), VolumeError>>,
+{
+    let mut tasks = TaskSet::default();
+    let mut dropped = BTreeSet::new();
+    let mut sweep_at = Instant::now() + SWEEP;
+    let mut generation = None;
+    loop {
+        let now = desired.borrow_and_update().clone();
+        // The items from the ledger may name a copy that has taken over long ago, so only the managers' items count.
+        if now.complete {
+            let new = generation_of(&now.items);
+            let gone = tasks.follow(&now.items.replications, |item| start(new, item));
+            // Managers that were restored from a backup have not dropped the copies that they lack.
+            let gone = if generation.replace(new) == Some(new) {
+                gone
+            } else {
+                Vec::new()
+            };
+            if !gone.is_empty() || sweep_at <= Instant::now() {
+                dropped.extend(gone);
+                sweep_at = Instant::now() + SWEEP;
+                match sweep(now.items.clone(), dropped.clone()).await {
+                    Ok(()) => dropped.clear(),
+                    Err(error) => {
+                        tracing::warn!(error = error.text, "cannot remove an old copy of volumes");
+                        sweep_at = Instant::now() + SWEEP / 120;
+                    }
+                }
+            }
+        }
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep_until(sweep_at), if now.complete => {}
+        }
+    }
+}
+
+async fn run_replication(
+    context: NodeContext,
+    listener: Listener,
+    standby_store: StandbyStore,
+    generation: u64,
+    item: watch::Receiver<ReplicationItem>,
+) {
+    let ReplicationItem {
+        id,
+        is_source,
+        volumes,
+        peer,
+        ..
+    } = item.borrow().clone();
+    tracing::info!(
+        id,
+        is_source,
+        ?volumes,
+        peer = peer.name,
+        "taking part in a copy of volumes"
+    );
+    let status = watch::Sender::new(ReplicationStatus::default());
+    let work = async {
+        match is_source {
+            true => source::run(&Rounds::new(&context, item.clone()), item, &status).await,
+            false => standby::run(&standby_store, &listener, item, generation, &status).await,
+        }
+    };
+    let send = |mut status: ReplicationStatus| {
+        status.error = status.error.chars().take(MAX_CHARACTERS).collect();
+        let (id, node_id) = (id.clone(), context.node_id.clone());
+        context
+            .client
+            .report_replication(ReportReplication { id, node_id, status })
+    };
+    tokio::join!(work, report(status.subscribe(), send));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timeline::{Timeline, assign};
+
+    /// The node's only copy disappears at second 10, in this generation of the swarm. Sweeps fail until second 20.
+    async fn play(generation: u64) -> String {
+        let log = Timeline::new();
+        let desired = watch::Sender::default();
+        let sweep = |_, dropped| {
+            log.record(format!("sweep {dropped:?}").replace('"', ""));
+            std::future::ready(log.fail_during(0..20))
+        };
+        let script = async {
+            assign(&desired, |items| {
+                drop(items.replications.insert("a".into(), ReplicationItem::default()))
+            });
+            log.at(10).await;
+            assign(&desired, |items| {
+                items.replications.clear();
+                items.swarm.get_or_insert_default().generation = generation;
+            });
+            log.at(4000).await;
+        };
+        log.run(
+            reconcile(desired.subscribe(), |_, _| log.task("a"), sweep),
+            script,
+        )
+        .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_removal_of_a_dropped_copy_is_retried() {
+        assert_eq!(
+            play(0).await,
+            "0 start a, 10 sweep {a}, 10 stop a, 40 sweep {a}, 3640 sweep {}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_that_a_restored_swarm_lacks_is_not_dropped() {
+        assert_eq!(play(1).await, "0 start a, 10 stop a, 3600 sweep {}");
+    }
+}

@@ -1,0 +1,293 @@
+//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the copy for `skep volume restore --at`.
+
+use anyhow::{Context, anyhow, bail, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
+use skep_orchestrator::volume::local;
+use skep_orchestrator::volume::replication::policy::{self, trouble};
+use skep_orchestrator::volume::replication::{failover, labels};
+
+/// Each comment names the response.
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// [`Overview`].
+    List,
+    /// In nanoseconds; 0 for no copies.
+    SetInterval(Nanos),
+    /// Sets the swarm's label `skep.volume.replication-nodes`.
+    SetNodes(String),
+    /// A [`Proposed`] for each group of volumes.
+    ProposeFailover {
+        volume: Option<String>,
+        from: Option<String>,
+    },
+    /// The ids of the moves.
+    StartFailover(Vec<Proposed>),
+    /// [`Nearest`], if the copy has a recovery point up to `at` and no backup can be nearer.
+    Nearest {
+        node_id: String,
+        volume: String,
+        at: Timestamp,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Overview {
+    /// The swarm's time between two copies, in seconds; 0 if copies are off.
+    pub every_s: i64,
+    /// The names of the nodes that may store copies of services without the label `skep.volume.replication-nodes`.
+    pub nodes: Vec<String>,
+    pub copies: Vec<ReplicationRow>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct ReplicationRow {
+    pub volumes: Vec<String>,
+    pub from: String,
+    /// `None`: there is no copy.
+    pub to: Option<String>,
+    pub every_s: i64,
+    pub real_interval_s: i64,
+    /// The standby node's last report. The times are in nanoseconds since 1970.
+    pub held: ReplicationStatus,
+    pub is_relayed: bool,
+    /// The wait before an automatic fail-over, in seconds, once its lease works.
+    pub failover_s: Option<i64>,
+    /// Why there is no copy, or why it does not advance.
+    pub trouble: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Proposed {
+    pub from_id: String,
+    pub from: String,
+    pub volumes: Vec<String>,
+    pub services: Vec<String>,
+    /// The standby node's name and the copy's recovery point, or why no copy can take over.
+    pub standby: Result<(String, Timestamp), String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Nearest {
+    /// The standby node takes its last recovery point up to this one. It may have recovery points that the managers have not heard of.
+    pub recovery_point: RecoveryPoint,
+    /// The last of these recovery points that the managers know.
+    pub known_at: Timestamp,
+    pub standby: String,
+    pub volumes: Vec<String>,
+}
+
+/// Returns the response, and the change that must be committed before the response counts.
+///
+/// # Errors
+/// The text is for users.
+pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<(Value, Option<Change>)> {
+    Ok(match request {
+        Request::List => (json!(list(state)), None),
+        Request::SetInterval(every) => (
+            Value::Null,
+            Some(Change::SetReplicationInterval(SetReplicationInterval { every })),
+        ),
+        Request::SetNodes(text) => (Value::Null, Some(set_nodes(state, text)?)),
+        Request::ProposeFailover { volume, from } => (json!(propose(state, volume, from.as_deref())?), None),
+        Request::StartFailover(confirmed) => {
+            let moves = confirmed
+                .iter()
+                .map(|one| start(state, one))
+                .collect::<anyhow::Result<Vec<_>>>()?;
+            let ids: Vec<&String> = moves.iter().map(|of| &of.id).collect();
+            (json!(ids), Some(Change::StartMoves(StartMoves { moves })))
+        }
+        Request::Nearest { node_id, volume, at } => (json!(nearest(state, &node_id, volume, at)), None),
+    })
+}
+
+fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
+    labels::parse_nodes(&text).map_err(|reason| anyhow!("invalid --nodes {text}: {reason}"))?;
+    let cluster = state.cluster.as_ref().context("the swarm is not initialized")?;
+    let mut spec = cluster.spec.clone();
+    spec.labels.insert(labels::NODES.to_string(), text);
+    Ok(Change::UpdateCluster(UpdateCluster {
+        version: cluster.meta.version,
+        spec: Some(spec),
+        ..UpdateCluster::default()
+    }))
+}
+
+fn list(state: &ClusterState) -> Overview {
+    let groups = policy::all(state);
+    let row = |replication: &VolumeReplication| {
+        let group = groups
+            .iter()
+            .find(|group| replication.covers(group.node_id, &group.volumes));
+        let reason = match group.map(|group| &group.settings) {
+            _ if replication.is_forbidden => Some(format!(
+                "{} no longer allows this node, so the copy is removed within a day",
+                labels::NODES
+            )),
+            Some(Ok(_)) if replication.expires_at != 0 => {
+                Some("another copy replaces it, so it is kept for a day".to_string())
+            }
+            Some(Ok(_)) => None,
+            Some(Err(left_out)) => Some(left_out.reason.clone()),
+            None => Some("no task uses it, so it is kept for a day".to_string()),
+        };
+        let lease = group
+            .and_then(|group| group.lease(state))
+            .filter(|lease| lease.is_armed);
+        let is_down = (!state.may_run(&replication.from))
+            .then(|| format!("{} is down", state.name_of_node(&replication.from)));
+        ReplicationRow {
+            volumes: replication.volumes.clone(),
+            from: state.name_of_node(&replication.from).to_string(),
+            to: Some(state.name_of_node(&replication.to).to_string()),
+            every_s: replication.every / SECOND,
+            real_interval_s: replication.real_interval / SECOND,
+            held: replication.standby.clone(),
+            is_relayed: replication.source.is_relayed,
+            failover_s: lease.map(|lease| lease.terms.after / SECOND),
+            trouble: is_down.or(reason).or_else(|| trouble(state, replication)),
+        }
+    };
+    let mut copies: Vec<ReplicationRow> = state
+        .volume_replications
+        .values()
+        .map(|replication| row(replication))
+        .collect();
+    copies.extend(
+        groups
+            .iter()
+            .filter(|group| group.replications(state).is_empty())
+            .map(|group| ReplicationRow {
+                volumes: group.volumes.clone(),
+                from: state.name_of_node(group.node_id).to_string(),
+                trouble: Some(group.why_no_standby()),
+                ..ReplicationRow::default()
+            }),
+    );
+    copies.sort_by(|one, other| (&one.volumes, &one.from).cmp(&(&other.volumes, &other.from)));
+    let allowed = state
+        .nodes
+        .values()
+        .filter(|node| labels::allows(labels::default_nodes(state), node));
+    let mut nodes: Vec<String> = allowed.map(|node| node_name(node).to_string()).collect();
+    nodes.sort();
+    Overview {
+        every_s: state.replication_interval / SECOND,
+        nodes,
+        copies,
+    }
+}
+
+fn propose(
+    state: &ClusterState,
+    volume: Option<String>,
+    from: Option<&str>,
+) -> anyhow::Result<Vec<Proposed>> {
+    let is_requested = |node: &&Node| from.is_none_or(|from| node.id == from || node_name(node) == from);
+    let nodes: Vec<&Node> = state
+        .nodes
+        .values()
+        .map(|node| &**node)
+        .filter(is_requested)
+        .collect();
+    ensure!(!nodes.is_empty(), "node {} not found", from.unwrap_or_default());
+    let mut groups: Vec<(&Node, Vec<String>)> = Vec::new();
+    for node in nodes {
+        let copies = state
+            .volume_replications
+            .values()
+            .filter(|replication| replication.from == node.id);
+        let used = policy::on(state, &node.id).into_iter().map(|group| group.volumes);
+        for volumes in used.chain(copies.map(|replication| replication.volumes.clone())) {
+            let is_new = !groups
+                .iter()
+                .any(|(of, known)| of.id == node.id && known.iter().any(|one| volumes.contains(one)));
+            if is_new && volume.as_ref().is_none_or(|volume| volumes.contains(volume)) {
+                groups.push((node, volumes));
+            }
+        }
+    }
+    let is_gone = |(node, volumes): &(&Node, Vec<String>)| !failover::has_source(state, &node.id, volumes);
+    if groups.iter().any(is_gone) {
+        groups.retain(is_gone);
+    }
+    match (groups.as_slice(), &volume) {
+        ([], Some(volume)) => bail!("no task uses {volume}, and it has no copy"),
+        ([], None) => bail!("no task has data on that node"),
+        ([_, _, ..], Some(volume)) => {
+            bail!("{volume} is on several nodes, each with data of its own: choose one with --from")
+        }
+        _ => {}
+    }
+    // A task that has ended stays so, for example with the restart policy `none`.
+    let will_start = |name: &str| {
+        state
+            .tasks
+            .values()
+            .any(|task| task.service.name == name && is_wanted(task))
+    };
+    let proposed = |(node, volumes): (&Node, Vec<String>)| {
+        let of = failover::propose(state, &node.id, &volumes);
+        Proposed {
+            from_id: node.id.clone(),
+            from: node_name(node).to_string(),
+            volumes: of.as_ref().map_or(volumes, |of| of.volumes.clone()),
+            services: of
+                .iter()
+                .flat_map(|of| &of.services)
+                .filter(|name| will_start(name))
+                .cloned()
+                .collect(),
+            standby: of.map(|of| {
+                (
+                    state.name_of_node(&of.to).to_string(),
+                    of.recovery_point.unwrap_or_default().at,
+                )
+            }),
+        }
+    };
+    Ok(groups.into_iter().map(proposed).collect())
+}
+
+/// Checks the proposal again, because the user may have taken a while to confirm it.
+fn start(state: &ClusterState, confirmed: &Proposed) -> anyhow::Result<VolumeMove> {
+    let of =
+        failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;
+    let (_, at) = confirmed.standby.as_ref().ok().context("there is no copy")?;
+    let is_same = of.volumes == confirmed.volumes
+        && of
+            .recovery_point
+            .as_ref()
+            .is_some_and(|replication| replication.at >= *at);
+    ensure!(is_same, "the copies have changed: run the command again");
+    Ok(VolumeMove {
+        id: object_id(rand::random()),
+        ..of
+    })
+}
+
+fn nearest(state: &ClusterState, node_id: &str, volume: String, at: Timestamp) -> Option<Nearest> {
+    let saved_at = local::record(state, node_id, &volume).map_or(0, VolumeRecord::saved_at);
+    let mut copies = failover::complete_standbys(state, node_id, &[volume]).into_iter();
+    copies.find_map(|replication| {
+        let found = *replication
+            .recovery_points
+            .iter()
+            .rfind(|recovery_point| **recovery_point <= at)?;
+        let is_nearest = at <= replication.standby.at || saved_at <= replication.standby.at;
+        (is_nearest && state.may_run(&replication.to)).then(|| Nearest {
+            recovery_point: RecoveryPoint {
+                replication_id: replication.id.clone(),
+                // The managers cap `standby.at` at their own clock, which may lag behind the source's.
+                at: at.min(replication.standby.at).max(found),
+            },
+            known_at: found,
+            standby: state.name_of_node(&replication.to).to_string(),
+            volumes: replication.volumes.clone(),
+        })
+    })
+}

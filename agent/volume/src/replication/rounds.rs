@@ -1,0 +1,218 @@
+//! Connects the source of a copy to the real node: finds the data, dials the standby node, and freezes the containers for each recovery point. Also
+//! fetches an earlier recovery point back for a restore.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_common::blocking::in_place;
+use skep_docker::engine::backups::hidden_volume;
+use skep_manager::Clock;
+use skep_model::{RecoveryPoint, ReplicationItem, VolumeMarker};
+use skep_orchestrator::volume::replication::labels::PAUSE;
+use skep_storage::Options;
+use skep_storage::backups::VolumeDir;
+use skep_storage::replication::Commit;
+use skep_storage::worker::Replicator;
+use tokio::sync::watch;
+
+use super::source::{Round, Source};
+use crate::context::NodeContext;
+use crate::error::{VolumeError, ensure_complete};
+use crate::freezer::{Freezer, freezer_files_of};
+use crate::local::paths::transfer_path;
+use crate::local::store::Store;
+use crate::local::verify::verify;
+use crate::process::TRANSFER;
+use crate::transport::link::{Described, Handshake, dial};
+
+pub struct Rounds {
+    store: Store,
+    context: NodeContext,
+    clock: Clock,
+    freezer: Freezer,
+    item: watch::Receiver<ReplicationItem>,
+}
+
+pub struct Session {
+    replicator: Replicator,
+    /// The folders as containers mount them.
+    live: Vec<PathBuf>,
+    /// The identities of the data that the replicator has opened.
+    markers: Vec<VolumeMarker>,
+    /// The freeze for the standby node's newest recovery point.
+    pause_ms: u32,
+}
+
+impl Rounds {
+    pub fn new(context: &NodeContext, item: watch::Receiver<ReplicationItem>) -> Rounds {
+        Rounds {
+            store: Store::new(context),
+            context: context.clone(),
+            clock: context.clock.clone(),
+            freezer: Freezer::new(context),
+            item,
+        }
+    }
+
+    /// Fails if a volume has vanished or was replaced, so that other data never displaces the copy.
+    async fn ensure_same_data(&self, session: &Session) -> Result<(), VolumeError> {
+        for marker in &session.markers {
+            let now = verify(&self.store, &self.context, &marker.name).await?.expected;
+            if (&now.id, now.generation) != (&marker.id, marker.generation) {
+                return Err(VolumeError::transient(format!("{} has new data", marker.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes the containers for the last changes. The inner error says why these changes make no recovery point.
+    async fn capture(&self, session: &mut Session) -> Result<Result<Commit, String>, VolumeError> {
+        let limit = Duration::from_nanos(self.item.borrow().max_pause.unsigned_abs());
+        let writers = self.store.engine.writers(session.live.clone()).await?;
+        if let Some(reason) = writers
+            .iter()
+            .find_map(|container| hidden_volume(container, &session.live))
+        {
+            return Err(VolumeError::permanent(reason));
+        }
+        let freezer_files = freezer_files_of(&writers)?;
+        // A replicator cannot be cancelled, so the capture goes on after the containers were thawed.
+        let mut capture = std::pin::pin!(session.replicator.capture());
+        let (mut at, mut captured) = (0, None);
+        let work = async {
+            at = self.clock.now();
+            captured = Some(capture.as_mut().await);
+            Ok(())
+        };
+        let pause = self.freezer.while_frozen(&freezer_files, limit, work).await?;
+        let pass = match captured {
+            Some(captured) => captured?,
+            None => capture.await?,
+        };
+        Ok(match (pass, pause) {
+            (Ok(pass), Some(pause)) => {
+                ensure_complete(&[pass])?;
+                let pause_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX);
+                Ok(Commit { at, pause_ms })
+            }
+            (Err(error), Some(_)) => Err(format!("a copy was skipped: {error}")),
+            (_, None) => Err(format!(
+                "a copy was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {PAUSE}. Large files need less time on XFS or btrfs"
+            )),
+        })
+    }
+}
+
+#[async_trait]
+impl Source for Rounds {
+    type Session = Session;
+
+    async fn connect(&self) -> Result<(Session, bool), VolumeError> {
+        let (item, mut live, mut folders) = (self.item.borrow().clone(), Vec::new(), Vec::new());
+        let mut handshake = handshake(
+            &self.store,
+            &item,
+            item.volumes.first().map_or("", String::as_str),
+        );
+        let mut markers = Vec::new();
+        for volume in &item.volumes {
+            let marker = verify(&self.store, &self.context, volume).await?.expected;
+            let found = self.store.readable(volume).await?;
+            let found =
+                found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
+            if !found.is_local {
+                return Err(VolumeError::permanent(format!(
+                    "{volume} has a driver or options that keep its data elsewhere"
+                )));
+            }
+            folders.push(in_place(|| transfer_path(volume, &found.live))?);
+            handshake.bytes += TRANSFER.measure(found.live.clone()).await?.bytes;
+            handshake.volumes.push(Described {
+                name: volume.clone(),
+                labels: found.labels,
+                marker: marker.clone(),
+            });
+            markers.push(marker);
+            live.push(found.live);
+        }
+        let (port, mut is_relayed) = (item.port.unwrap_or(0), false);
+        let mut line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+        // A copy keeps its connection for months. The direct way may have failed only because the standby node was still starting.
+        if std::mem::take(&mut is_relayed) {
+            line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+        }
+        let replicator = TRANSFER
+            .start_replicator(line, folders, Options::default())
+            .await?;
+        Ok((
+            Session {
+                replicator,
+                live,
+                markers,
+                pause_ms: 0,
+            },
+            is_relayed,
+        ))
+    }
+
+    async fn round(&self, session: &mut Session) -> Result<Round, VolumeError> {
+        let (at, pause_ms) = (self.clock.now(), session.pause_ms);
+        let (pass, is_current) = session.replicator.catch_up().await?;
+        ensure_complete(&[pass])?;
+        let commit = match is_current {
+            true => Ok(Commit { at, pause_ms }),
+            false => self.capture(session).await?,
+        };
+        self.ensure_same_data(session).await?;
+        session.replicator.end_round(commit.clone().ok()).await?;
+        session.pause_ms = commit.as_ref().map_or(pause_ms, |commit| commit.pause_ms);
+        Ok(commit.map_or_else(Round::Skipped, |_| Round::Done))
+    }
+
+    async fn broken(&self, session: &mut Session) -> VolumeError {
+        session.replicator.broken().await.into()
+    }
+}
+
+fn handshake(store: &Store, item: &ReplicationItem, volume: &str) -> Handshake {
+    Handshake {
+        id: item.id.clone(),
+        volume: volume.to_string(),
+        root_uid: store.root_uid(),
+        ..Handshake::default()
+    }
+}
+
+/// Fills the volumes' empty folders with a recovery point of a copy of this node's volumes.
+pub async fn fetch(
+    store: &Store,
+    context: &NodeContext,
+    recovery_point: &RecoveryPoint,
+    dirs: &[VolumeDir],
+) -> Result<(), VolumeError> {
+    let item = context
+        .desired
+        .borrow()
+        .items
+        .replications
+        .get(&recovery_point.replication_id)
+        .cloned();
+    let item = item.ok_or_else(|| VolumeError::permanent("the copy was removed"))?;
+    for VolumeDir { volume, folder } in dirs {
+        let handshake = Handshake {
+            wanted_at: Some(recovery_point.at),
+            ..handshake(store, &item, volume)
+        };
+        let line = dial(
+            context,
+            &item.peer,
+            item.port.unwrap_or(0),
+            &handshake,
+            &mut false,
+        )
+        .await?;
+        TRANSFER.receive(line, folder.clone(), Options::default()).await?;
+    }
+    Ok(())
+}

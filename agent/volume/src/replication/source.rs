@@ -1,0 +1,244 @@
+//! Decides when the source of a copy makes a round, and when it connects again. It never gives up.
+//!
+//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task in vain. So both are repeated
+//! ever more slowly.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_common::publish::publish;
+use skep_model::{ReplicationItem, ReplicationStatus};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::error::{VolumeError, until};
+
+/// The first and the longest pause before a new connection, after a transient error and after one that needs a repair.
+const TRANSIENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const PERMANENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+/// Rounds that are skipped again and again end up this many intervals apart.
+const MAX_INTERVALS: u32 = 10;
+
+pub enum Round {
+    Done,
+    /// The standby node keeps its last recovery point. The text says why, for users.
+    Skipped(String),
+}
+
+/// The outside world of the source.
+#[async_trait]
+pub trait Source: Sync {
+    type Session: Send;
+
+    /// Also returns whether the connection goes through a manager.
+    async fn connect(&self) -> Result<(Self::Session, bool), VolumeError>;
+    async fn round(&self, session: &mut Self::Session) -> Result<Round, VolumeError>;
+    /// Waits until the connection breaks.
+    async fn broken(&self, session: &mut Self::Session) -> VolumeError;
+}
+
+pub async fn run(
+    host: &impl Source,
+    item: watch::Receiver<ReplicationItem>,
+    status: &watch::Sender<ReplicationStatus>,
+) {
+    loop {
+        until(&item, |item| !item.is_paused && item.port.is_some()).await;
+        tokio::select! {
+            () = until(&item, |item| item.is_paused) => {}
+            () = replicate(host, &item, status) => {}
+        }
+    }
+}
+
+async fn replicate(
+    host: &impl Source,
+    item: &watch::Receiver<ReplicationItem>,
+    status: &watch::Sender<ReplicationStatus>,
+) {
+    let mut failures = 0;
+    loop {
+        let Err(error) = session(host, item, status, &mut failures).await;
+        let (first, max) = if error.is_transient {
+            TRANSIENT_BACKOFF
+        } else {
+            PERMANENT_BACKOFF
+        };
+        let reported = ReplicationStatus {
+            error: error.text.clone(),
+            ..status.borrow().clone()
+        };
+        if publish(status, reported) {
+            tracing::warn!(
+                error = error.text,
+                "a copy of volumes has stopped, and will be tried again"
+            );
+        }
+        sleep(max.min(first * (1 << failures.min(10)))).await;
+        failures += 1;
+    }
+}
+
+async fn session(
+    host: &impl Source,
+    item: &watch::Receiver<ReplicationItem>,
+    status: &watch::Sender<ReplicationStatus>,
+    failures: &mut u32,
+) -> Result<std::convert::Infallible, VolumeError> {
+    let ((mut session, is_relayed), mut skipped) = (host.connect().await?, 0);
+    loop {
+        let began = Instant::now();
+        let error = match host.round(&mut session).await? {
+            Round::Done => String::new(),
+            Round::Skipped(reason) => reason,
+        };
+        (*failures, skipped) = (0, if error.is_empty() { 0 } else { skipped + 1 });
+        publish(
+            status,
+            ReplicationStatus {
+                error,
+                is_relayed,
+                ..ReplicationStatus::default()
+            },
+        );
+        // The node keeps a fifth of its time for other work, however long a round takes.
+        let earliest = Instant::now() + began.elapsed() / 4;
+        loop {
+            let every = item.borrow().every;
+            tokio::select! {
+                () = sleep_until(earliest.max(began + pause(Duration::from_nanos(every.unsigned_abs()), skipped))) => break,
+                () = until(item, |item| item.every != every) => {}
+                error = host.broken(&mut session) => return Err(error),
+            }
+        }
+    }
+}
+
+/// The time from the start of a round to the start of the next. A single skipped round is repeated soon, because it may have been bad luck.
+fn pause(every: Duration, skipped: u32) -> Duration {
+    match skipped {
+        0 => every,
+        1 => every / 6,
+        _ => every * MAX_INTERVALS.min(skipped - 1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use parking_lot::Mutex;
+    use skep_model::SECOND;
+
+    use super::*;
+
+    /// A second, and what happens to the item then.
+    type Change = (u64, fn(&mut ReplicationItem));
+
+    /// Each round takes its seconds from the script, and then ends as the script says.
+    struct Scripted {
+        start: Instant,
+        script: Mutex<VecDeque<(u64, Result<Round, VolumeError>)>>,
+        log: Mutex<Vec<String>>,
+    }
+
+    impl Scripted {
+        fn note(&self, what: &str) {
+            self.log
+                .lock()
+                .push(format!("{what} {}", self.start.elapsed().as_secs()));
+        }
+    }
+
+    #[async_trait]
+    impl Source for Scripted {
+        type Session = ();
+
+        async fn connect(&self) -> Result<((), bool), VolumeError> {
+            self.note("connect");
+            Ok(((), false))
+        }
+
+        async fn round(&self, (): &mut ()) -> Result<Round, VolumeError> {
+            self.note("round");
+            let (seconds, result) = self
+                .script
+                .lock()
+                .pop_front()
+                .unwrap_or((u64::from(u32::MAX), Ok(Round::Done)));
+            sleep(Duration::from_secs(seconds)).await;
+            result
+        }
+
+        async fn broken(&self, (): &mut ()) -> VolumeError {
+            std::future::pending().await
+        }
+    }
+
+    /// Runs the script for an hour, with changes of the item at certain seconds. Returns the log and the last error.
+    async fn play(script: Vec<(u64, Result<Round, VolumeError>)>, changes: &[Change]) -> (String, String) {
+        let (start, script, log) = (Instant::now(), Mutex::new(script.into()), Mutex::default());
+        let host = Scripted { start, script, log };
+        let item = watch::Sender::new(ReplicationItem {
+            every: 60 * SECOND,
+            port: Some(1),
+            ..ReplicationItem::default()
+        });
+        let status = watch::Sender::default();
+        let changing = async {
+            for (second, change) in changes {
+                sleep_until(start + Duration::from_secs(*second)).await;
+                item.send_modify(change);
+            }
+            sleep_until(start + Duration::from_secs(3600)).await;
+        };
+        tokio::select! {
+            () = run(&host, item.subscribe(), &status) => {}
+            () = changing => {}
+        }
+        (host.log.lock().join(", "), status.borrow().error.clone())
+    }
+
+    fn skipped() -> (u64, Result<Round, VolumeError>) {
+        (1, Ok(Round::Skipped("too slow".into())))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_keep_their_interval_and_slow_rounds_back_off() {
+        let (log, _) = play(vec![(5, Ok(Round::Done)), (100, Ok(Round::Done))], &[]).await;
+        assert_eq!(log, "connect 0, round 0, round 60, round 185");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn skipped_rounds_come_ever_more_slowly_and_say_why() {
+        let (log, error) = play(vec![skipped(), skipped(), skipped()], &[]).await;
+        assert_eq!(
+            (log.as_str(), error.as_str()),
+            ("connect 0, round 0, round 10, round 70, round 190", "too slow")
+        );
+        assert_eq!(play(vec![skipped(), (1, Ok(Round::Done))], &[]).await.1, "");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_come_ever_more_slowly_until_a_round_succeeds() {
+        let (full, broken) = (
+            || (0, Err(VolumeError::permanent("full"))),
+            || (0, Err(VolumeError::transient("broken"))),
+        );
+        let (log, error) = play(vec![full(), full(), (0, Ok(Round::Done)), broken()], &[]).await;
+        let expected =
+            "connect 0, round 0, connect 10, round 10, connect 30, round 30, round 90, connect 91, round 91";
+        assert_eq!((log.as_str(), error.as_str()), (expected, "broken"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_interval_counts_at_once_and_a_pause_ends_the_round() {
+        let changes: [Change; 3] = [
+            (5, |item| item.every = 10 * SECOND),
+            (20, |item| item.is_paused = true),
+            (500, |item| item.is_paused = false),
+        ];
+        let (log, _) = play(vec![(1, Ok(Round::Done))], &changes).await;
+        assert_eq!(log, "connect 0, round 0, round 10, connect 500, round 500");
+    }
+}

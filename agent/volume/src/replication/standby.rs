@@ -1,0 +1,205 @@
+//! The standby node's role in a replication: serves the source's connections, one at a time, and tells the managers what it has.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use skep_common::publish::publish;
+use skep_model::{ReplicationItem, ReplicationStatus};
+use skep_storage::replication::Held;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use super::store::StandbyStore;
+use crate::error::{RETRY_TIMEOUT, VolumeError, until};
+use crate::process::TRANSFER;
+use crate::transport::listener::{Arrival, Listener};
+
+/// Each report of a first copy's progress is an entry in the Raft log.
+const PROGRESS: Duration = Duration::from_secs(2);
+
+pub async fn run(
+    standby_store: &StandbyStore,
+    listener: &Listener,
+    item: watch::Receiver<ReplicationItem>,
+    generation: u64,
+    status: &watch::Sender<ReplicationStatus>,
+) {
+    let id = item.borrow().id.clone();
+    let note = |error: VolumeError| {
+        let reported = ReplicationStatus {
+            error: error.text.clone(),
+            ..status.borrow().clone()
+        };
+        if publish(status, reported) {
+            tracing::warn!(id, error = error.text, "cannot hold a copy of volumes");
+        }
+    };
+    let held = loop {
+        match standby_store.held(&id).await {
+            Ok(held) => break watch::Sender::new(held),
+            Err(error) => note(error),
+        }
+        sleep(RETRY_TIMEOUT / 10).await;
+    };
+    let (port, connections) = listener.open(id.clone()).await;
+    let session = |arrival| serve(standby_store, item.borrow().clone(), generation, arrival, &held);
+    tokio::join!(
+        accept(connections, &item, session, note),
+        publish_status(held.subscribe(), port, status)
+    );
+}
+
+/// Serves the newest connection, unless the copy is paused.
+async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
+    mut connections: mpsc::Receiver<C>,
+    item: &watch::Receiver<ReplicationItem>,
+    serve: impl Fn(C) -> F,
+    report: impl Fn(VolumeError),
+) {
+    let mut session: Option<Pin<Box<F>>> = None;
+    loop {
+        tokio::select! {
+            // The source has given up an earlier connection that still looks open here.
+            Some(connection) = connections.recv() => {
+                let is_paused = item.borrow().is_paused;
+                session = (!is_paused).then(|| Box::pin(serve(connection)));
+            }
+            () = until(item, |item| item.is_paused), if session.is_some() => session = None,
+            Some(ended) = OptionFuture::from(session.as_mut()) => {
+                session = None;
+                // The source reports a broken connection itself.
+                ended.err().filter(|error| !error.is_transient).map(&report);
+            }
+            else => return,
+        }
+    }
+}
+
+async fn serve(
+    standby_store: &StandbyStore,
+    item: ReplicationItem,
+    generation: u64,
+    (number, connection): Arrival,
+    held: &watch::Sender<Held>,
+) -> Result<(), VolumeError> {
+    let handshake = connection.handshake.clone();
+    let before = *held.borrow();
+    let (location, options) = standby_store.prepare(&handshake, before, generation).await?;
+    let line = connection.welcome().await?;
+    match handshake.wanted_at {
+        // The source gets the error, and the copy is not at fault.
+        Some(at) => TRANSFER
+            .send_back(line, location, number, at, options)
+            .await
+            .map_err(|error| VolumeError::transient(error.to_string())),
+        None => match TRANSFER
+            .hold(line, location, item.volumes.len(), options, held)
+            .await
+        {
+            Err(skep_storage::Error::Peer { text, .. }) => Err(VolumeError::transient(text)),
+            Err(error @ skep_storage::Error::Full { .. }) if standby_store.held(&item.id).await?.at == 0 => {
+                standby_store.discard(&item.id).await?;
+                held.send_replace(Held::default());
+                Err(error.into())
+            }
+            result => Ok(result?),
+        },
+    }
+}
+
+/// An error stays in the status until the copy advances again.
+async fn publish_status(
+    mut held: watch::Receiver<Held>,
+    port: u16,
+    status: &watch::Sender<ReplicationStatus>,
+) {
+    loop {
+        let (now, known) = (*held.borrow_and_update(), status.borrow().clone());
+        let has_advanced = known.port.is_none() || now.at > known.at || now.bytes > known.bytes;
+        let reported = ReplicationStatus {
+            error: if has_advanced { String::new() } else { known.error },
+            is_relayed: false,
+            port: Some(port.into()),
+            at: now.at,
+            changed_at: now.changed_at,
+            oldest_at: now.oldest_at,
+            pause_ms: now.pause_ms,
+            bytes: now.bytes,
+            history_bytes: now.history_bytes,
+        };
+        publish(status, reported);
+        if now.at == 0 {
+            sleep(PROGRESS).await;
+        }
+        if held.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timeline::Timeline;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_newer_connection_or_a_pause_ends_the_session() {
+        let log = &Timeline::new();
+        let item = watch::Sender::new(ReplicationItem::default());
+        let (source, connections) = mpsc::channel(1);
+        let serve = |name| async move {
+            match name {
+                "full" => Err(VolumeError::permanent(name)),
+                "reset" => Err(VolumeError::transient(name)),
+                _ => log.task(name).await,
+            }
+        };
+        let script = async {
+            for (second, name) in (1..).zip(["full", "reset", "a", "b"]) {
+                source.send(name).await.unwrap();
+                log.at(second).await;
+            }
+            item.send_modify(|item| item.is_paused = true);
+            log.at(10).await;
+            source.send("c").await.unwrap();
+            log.at(20).await;
+        };
+        let events = log
+            .run(
+                accept(connections, &item.subscribe(), serve, |error| {
+                    log.record(error.text)
+                }),
+                script,
+            )
+            .await;
+        assert_eq!(events, "0 full, 2 start a, 3 stop a, 3 start b, 4 stop b");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_throttled_and_only_progress_clears_an_error() {
+        let log = Timeline::new();
+        let held = watch::Sender::new(Held::default());
+        let status = watch::Sender::new(ReplicationStatus::default());
+        let script = async {
+            log.at(1).await;
+            held.send_modify(|held| held.bytes = 5);
+            sleep(PROGRESS / 4).await;
+            assert_eq!(status.borrow().bytes, 0);
+            log.at(5).await;
+            assert_eq!(status.borrow().bytes, 5);
+            status.send_modify(|status| status.error = "full".into());
+            held.send_modify(|_| {});
+            log.at(10).await;
+            assert_eq!(status.borrow().error, "full");
+            held.send_modify(|held| held.at = 1);
+            log.at(11).await;
+            assert_eq!(status.borrow().error, "");
+        };
+        assert_eq!(
+            log.run(publish_status(held.subscribe(), 1, &status), script)
+                .await,
+            ""
+        );
+    }
+}

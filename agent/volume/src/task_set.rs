@@ -1,0 +1,34 @@
+//! Runs one async task for each item of some kind, such as a move of volumes. The task sees each change of its item, and is dropped
+//! when the item is gone.
+
+use std::collections::BTreeMap;
+
+use skep_common::publish::publish;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+#[derive(Default)]
+pub struct TaskSet<T>(BTreeMap<String, (watch::Sender<T>, AbortOnDropHandle<()>)>);
+
+impl<T: Clone + PartialEq> TaskSet<T> {
+    /// Starts, updates and drops tasks so that they match `items`. Returns the keys of the items that are gone.
+    pub fn follow<F>(
+        &mut self,
+        items: &BTreeMap<String, T>,
+        start: impl Fn(watch::Receiver<T>) -> F,
+    ) -> Vec<String>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let gone = self.0.extract_if(.., |key, _| !items.contains_key(key));
+        let gone = gone.map(|(key, _)| key).collect();
+        for (key, item) in items {
+            let (channel, _) = self.0.entry(key.clone()).or_insert_with(|| {
+                let (channel, item) = watch::channel(item.clone());
+                (channel, AbortOnDropHandle::new(tokio::spawn(start(item))))
+            });
+            publish(channel, item.clone());
+        }
+        gone
+    }
+}

@@ -1,0 +1,144 @@
+//! Makes the connections of moves and copies of volumes. The source connects straight to the target's TCP port (`listener.rs`). If that
+//! fails, for example because of a firewall, a manager relays the connection. Both ways use the same mutual TLS between the two nodes
+//! (`control/src/rpc/peer.rs`).
+
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use prost::Message;
+use skep_host::causes::chain;
+use skep_manager::{Line, connect_peer};
+use skep_model::MovePeer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+
+/// How long the source waits for a direct TCP connection before it asks a manager.
+const DIRECT: Duration = Duration::from_secs(2);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The target creates the volume before it answers.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// In bytes.
+const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
+
+/// The source's first message on a connection. The target answers with one byte, and then `skep-volume` takes over.
+#[derive(Clone, PartialEq, Message)]
+pub struct Handshake {
+    /// The id of the move or the copy.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// A move has one connection for each volume. A copy has one for all, and names the first.
+    #[prost(string, tag = "2")]
+    pub volume: String,
+    /// The labels of the Docker volume.
+    #[prost(map = "string, string", tag = "3")]
+    pub labels: HashMap<String, String>,
+    /// The host's user id for root in a container (`userns-remap`).
+    #[prost(uint32, tag = "4")]
+    pub root_uid: u32,
+    /// For a copy: all of its volumes.
+    #[prost(message, repeated, tag = "5")]
+    pub volumes: Vec<Described>,
+    /// For a copy: the source wants the volume back as it was at this recovery point.
+    #[prost(int64, optional, tag = "6")]
+    pub wanted_at: Option<i64>,
+    /// For a copy: the disk space of all its volumes.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Described {
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(map = "string, string", tag = "1")]
+    pub labels: HashMap<String, String>,
+    #[prost(message, required, tag = "3")]
+    pub marker: skep_model::VolumeMarker,
+}
+
+/// Connects to the target. `is_relayed` says whether to skip the direct way, and is set if the connection goes through a manager.
+pub async fn dial(
+    context: &NodeContext,
+    peer: &MovePeer,
+    port: u32,
+    handshake: &Handshake,
+    is_relayed: &mut bool,
+) -> Result<Line, VolumeError> {
+    let mut direct = None;
+    if !*is_relayed {
+        let connected = dial_directly(context, peer, port).await;
+        let note = |error: &io::Error| tracing::info!(node = peer.name, error = %chain(error), "no direct connection for volumes");
+        direct = connected.inspect_err(note).ok();
+    }
+    *is_relayed = direct.is_none();
+    let connected = async {
+        let mut line = match direct {
+            Some(line) => line,
+            None => {
+                let relayed = context.client.open_relay(&handshake.id, &peer.address).await;
+                secure(
+                    context,
+                    peer,
+                    relayed.map_err(|error| io::Error::other(chain(&error)))?,
+                )
+                .await?
+            }
+        };
+        let bytes = handshake.encode_to_vec();
+        line.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?)
+            .await?;
+        line.write_all(&bytes).await?;
+        line.flush().await?;
+        timeout(RESPONSE_TIMEOUT, line.read_u8()).await??;
+        Ok::<_, io::Error>(line)
+    };
+    let failed = |error| VolumeError::transient(format!("no connection to {}: {error}", peer.name));
+    connected.await.map_err(failed)
+}
+
+async fn dial_directly(context: &NodeContext, peer: &MovePeer, port: u32) -> io::Result<Line> {
+    let address: IpAddr = peer.address.parse().map_err(io::Error::other)?;
+    let port = u16::try_from(port).map_err(io::Error::other)?;
+    let stream = timeout(DIRECT, TcpStream::connect((address, port))).await??;
+    stream.set_nodelay(true)?;
+    secure(context, peer, Box::new(stream)).await
+}
+
+async fn secure(context: &NodeContext, peer: &MovePeer, line: Line) -> io::Result<Line> {
+    let identity = context.identity.borrow().clone();
+    timeout(HANDSHAKE_TIMEOUT, connect_peer(line, &identity, peer)).await?
+}
+
+/// A connection from the source, whose handshake has not been answered yet.
+pub struct Connection {
+    pub handshake: Handshake,
+    line: Line,
+}
+
+impl Connection {
+    /// Reads the handshake. The caller limits the time.
+    pub async fn read_handshake(mut line: Line) -> io::Result<Connection> {
+        let length = line.read_u32().await?;
+        if length > MAX_HANDSHAKE_BYTES {
+            return Err(io::Error::other("the handshake is too long"));
+        }
+        let mut bytes = vec![0; length as usize];
+        line.read_exact(&mut bytes).await?;
+        let handshake = Handshake::decode(bytes.as_slice()).map_err(io::Error::other)?;
+        Ok(Connection { handshake, line })
+    }
+
+    /// Tells the source that the target is ready for the volume.
+    pub async fn welcome(mut self) -> Result<Line, VolumeError> {
+        let broken = |error: io::Error| VolumeError::transient(format!("the connection broke: {error}"));
+        self.line.write_u8(0).await.map_err(broken)?;
+        self.line.flush().await.map_err(broken)?;
+        Ok(self.line)
+    }
+}

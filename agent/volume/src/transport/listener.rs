@@ -1,0 +1,198 @@
+//! Accepts the connections of all moves and copies of volumes that come to this node, straight or through a manager. The node listens
+//! only while it waits for one of them. `link.rs` has the other side.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use skep_common::next_connection;
+use skep_host::causes::chain;
+use skep_host::core::address::wildcard;
+use skep_manager::{Line, VisitOrder, accept_peer};
+use skep_model::MovePeer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{broadcast, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::link::{Connection, HANDSHAKE_TIMEOUT};
+use crate::context::NodeContext;
+
+/// The node's TCP port. If another program has it, the kernel chooses another.
+const PORT: u16 = 7947;
+/// The most direct connections that may be in their handshake. Strangers who use them up only force the way through a manager.
+const MAX_HANDSHAKES: usize = 64;
+
+/// The number of the handshake's volume in its move or copy, and the connection.
+pub type Arrival = (usize, Connection);
+/// Who waits for connections, by the id of the move or copy.
+type Waiting = Arc<Mutex<BTreeMap<String, mpsc::Sender<Arrival>>>>;
+
+#[derive(Clone)]
+pub struct Listener {
+    context: NodeContext,
+    waiting: Waiting,
+    listening: Arc<tokio::sync::Mutex<Weak<Listening>>>,
+}
+
+struct Listening {
+    port: u16,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Listener {
+    pub fn new(context: NodeContext) -> Listener {
+        let (waiting, listening) = Default::default();
+        Listener {
+            context,
+            waiting,
+            listening,
+        }
+    }
+
+    /// Accepts the source's connections for a move or a copy, until the receiver is dropped. The port is 0 if the node cannot listen.
+    pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<Arrival>) {
+        let (arrivals, connections) = mpsc::channel(1);
+        self.waiting.lock().insert(id, arrivals.clone());
+        let (listening, waiting) = (self.listen().await, self.waiting.clone());
+        let port = listening.port;
+        tokio::spawn(async move {
+            arrivals.closed().await;
+            waiting.lock().retain(|_, arrivals| !arrivals.is_closed());
+            drop(listening);
+        });
+        (port, connections)
+    }
+
+    async fn listen(&self) -> Arc<Listening> {
+        let mut known = self.listening.lock().await;
+        if let Some(listening) = known.upgrade() {
+            return listening;
+        }
+        let note = |error: &io::Error| tracing::warn!(error = %chain(error), "cannot listen for volumes, so their data has to go through a manager");
+        let listener = bind(&self.context.address).await.inspect_err(note).ok();
+        let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        let accepting = accept(
+            listener,
+            self.context.relays.subscribe(),
+            self.context.clone(),
+            self.waiting.clone(),
+        );
+        let listening = Arc::new(Listening {
+            port: address.map_or(0, |address| address.port()),
+            _task: AbortOnDropHandle::new(tokio::spawn(accepting)),
+        });
+        *known = Arc::downgrade(&listening);
+        listening
+    }
+}
+
+/// Listens on the node's address in the swarm. Behind a NAT, that address is on no interface, and all interfaces have to listen.
+async fn bind(address: &str) -> io::Result<TcpListener> {
+    let own: IpAddr = address.parse().map_err(io::Error::other)?;
+    let any = wildcard(own);
+    for address in [(own, PORT), (any, PORT), (own, 0)] {
+        if let Ok(listener) = TcpListener::bind(address).await {
+            return Ok(listener);
+        }
+    }
+    TcpListener::bind((any, 0)).await
+}
+
+enum Way {
+    Direct(TcpStream),
+    Relayed(VisitOrder),
+}
+
+async fn accept(
+    listener: Option<TcpListener>,
+    mut requests: broadcast::Receiver<VisitOrder>,
+    context: NodeContext,
+    waiting: Waiting,
+) {
+    let mut handshakes = JoinSet::new();
+    loop {
+        let direct = async {
+            match &listener {
+                Some(listener) => next_connection(listener).await.0,
+                None => std::future::pending().await,
+            }
+        };
+        let way = tokio::select! {
+            Some(_) = handshakes.join_next() => continue,
+            stream = direct => Way::Direct(stream),
+            request = requests.recv() => match request {
+                Ok(request) => Way::Relayed(request),
+                // The source connects again if its request was lost.
+                Err(_) => continue,
+            },
+        };
+        let is_served = match &way {
+            Way::Direct(_) => handshakes.len() < MAX_HANDSHAKES,
+            Way::Relayed(request) => waiting.lock().contains_key(&request.move_id),
+        };
+        if is_served {
+            handshakes.spawn(admit(way, context.clone(), waiting.clone()));
+        }
+    }
+}
+
+async fn admit(way: Way, context: NodeContext, waiting: Waiting) {
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accept_handshake(way, &context)).await;
+    match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(arrival) => {
+            let arrivals = waiting.lock().get(&arrival.1.handshake.id).cloned();
+            if let Some(arrivals) = arrivals {
+                drop(arrivals.send(arrival).await);
+            }
+        }
+        Err(error) => tracing::debug!(error = %chain(&error), "refused a connection for volumes"),
+    }
+}
+
+async fn accept_handshake(way: Way, context: &NodeContext) -> io::Result<Arrival> {
+    let line: Line = match way {
+        Way::Direct(stream) => {
+            stream.set_nodelay(true)?;
+            Box::new(stream)
+        }
+        Way::Relayed(request) => context
+            .client
+            .open_visit(&request)
+            .await
+            .map_err(io::Error::other)?,
+    };
+    let (identity, items) = (
+        context.identity.borrow().clone(),
+        context.desired.borrow().items.clone(),
+    );
+    let moves = items
+        .moves
+        .values()
+        .filter(|of| !of.is_source)
+        .map(|of| (&of.id, &of.peer, &of.volumes));
+    let replications = items
+        .replications
+        .values()
+        .filter(|of| !of.is_source)
+        .map(|of| (&of.id, &of.peer, &of.volumes));
+    let expected: Vec<_> = moves.chain(replications).collect();
+    let sources: Vec<MovePeer> = expected
+        .iter()
+        .map(|(_, peer, _)| MovePeer::clone(peer))
+        .collect();
+    let (line, node_id) = accept_peer(line, &identity, &sources).await?;
+    let connection = Connection::read_handshake(line).await?;
+    let handshake = &connection.handshake;
+    let own = expected
+        .iter()
+        .find(|(id, peer, _)| **id == handshake.id && peer.node_id == node_id);
+    let number = own.and_then(|(.., volumes)| volumes.iter().position(|volume| *volume == handshake.volume));
+    Ok((
+        number.ok_or_else(|| io::Error::other("that node has no such move or copy"))?,
+        connection,
+    ))
+}

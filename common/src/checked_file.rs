@@ -1,0 +1,124 @@
+//! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is replaced as a whole and ends
+//! with a checksum. A damaged file is kept with the suffix `.damaged`, and `skep status` lists it.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+
+use crate::blocking::in_place;
+use crate::disk;
+
+/// What a damaged file is called from then on.
+const ASIDE: &str = "damaged";
+
+/// What is in a file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Content {
+    Missing,
+    Whole(Vec<u8>),
+    /// What it holds is not what was written, or the disk does not give it back: the reason.
+    Damaged(String),
+}
+
+/// Reads a file that [`write()`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
+pub fn read(path: &Path) -> Content {
+    let mut bytes = match in_place(|| disk::read(path)) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Content::Missing,
+        Err(error) => return Content::Damaged(error.to_string()),
+    };
+    let Some(length) = bytes.len().checked_sub(SHA256_OUTPUT_LEN) else {
+        return Content::Damaged("it is too short".to_string());
+    };
+    let checksum = bytes.split_off(length);
+    if digest(&SHA256, &bytes).as_ref() != checksum {
+        return Content::Damaged("its checksum is wrong".to_string());
+    }
+    Content::Whole(bytes)
+}
+
+/// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves the old or the new content.
+/// Without `durable`, a power cut may damage the file.
+///
+/// # Errors
+/// The old content stays.
+pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
+    let bytes = [content, digest(&SHA256, content).as_ref()].concat();
+    let replace = if durable {
+        disk::replace
+    } else {
+        disk::replace_unsynced
+    };
+    in_place(|| replace(path, &bytes))
+}
+
+/// Keeps a damaged file for whoever wants to look at it, in place of an earlier one. Answers its new name.
+///
+/// # Errors
+/// The file stays where it is.
+pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".");
+    name.push(ASIDE);
+    let aside = PathBuf::from(name);
+    disk::rename(path, &aside)?;
+    Ok(aside)
+}
+
+/// The damaged files that are kept in a folder.
+pub fn kept_aside(folder: &Path) -> Vec<PathBuf> {
+    let mut files = disk::list(folder).unwrap_or_default();
+    files.retain(|path| path.extension().is_some_and(|extension| extension == ASIDE));
+    files.sort();
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_goes_unnoticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger.pb");
+        assert_eq!(read(&path), Content::Missing);
+        write(&path, b"what stands here", true).unwrap();
+        assert_eq!(read(&path), Content::Whole(b"what stands here".to_vec()));
+        let whole = fs::read(&path).unwrap();
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&path, &flipped).unwrap();
+            assert!(matches!(read(&path), Content::Damaged(_)), "bit {bit}");
+        }
+        for length in 0..whole.len() {
+            fs::write(&path, &whole[..length]).unwrap();
+            assert!(matches!(read(&path), Content::Damaged(_)), "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn a_damaged_file_is_kept_for_inspection() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger.pb");
+        fs::write(&path, b"nonsense").unwrap();
+        let aside = put_aside(&path).unwrap();
+        assert_eq!(read(&path), Content::Missing);
+        assert_eq!(fs::read(&aside).unwrap(), b"nonsense");
+        assert_eq!(kept_aside(dir.path()), [aside]);
+    }
+
+    #[test]
+    fn what_cannot_be_written_leaves_the_old_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger.pb");
+        write(&path, b"old", false).unwrap();
+        // Where the new content would be written first.
+        fs::create_dir(dir.path().join("ledger.pb.new")).unwrap();
+        assert!(write(&path, b"new", false).is_err());
+        assert_eq!(read(&path), Content::Whole(b"old".to_vec()));
+    }
+}

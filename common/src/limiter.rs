@@ -1,0 +1,14 @@
+//! Shares a limited number of *places* among clients, so that no client can keep the others out. A place is an open connection or a
+//! pending query. All listeners of the agent use this crate.
+//!
+//! In reading order:
+//! - [`core::source`] groups addresses into clients and networks.
+//! - [`core::table`] chooses what to evict when all places are taken.
+//! - [`Places`] applies these rules to async tasks, which end when they lose their place.
+
+pub mod core;
+mod io;
+
+pub use self::core::source::Source;
+pub use self::core::table::{Limits, Table};
+pub use io::places::{Place, Places};

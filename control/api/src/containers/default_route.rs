@@ -1,0 +1,53 @@
+//! Keeps a plain container's default route and ports on a network of its node, as in Swarm. Docker gives both to the first network by name
+//! that has a gateway, so the overlay endpoints of such a container must have none. Docker stores the driver option that says so with
+//! the container, and passes it to Skep's driver at every start.
+
+use hyper::StatusCode;
+use serde_json::{Map, Value};
+use skep_model::NO_GATEWAY_OPTION;
+
+use crate::Api;
+use crate::daemon::ApiError;
+use crate::networks::overlays::twins;
+
+/// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or id.
+pub async fn is_local(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {
+    let known = twins(api.daemon.as_ref());
+    let names = endpoints.as_object().into_iter().flat_map(Map::keys);
+    let names: Vec<&str> = names.map(String::as_str).chain(mode).collect();
+    for name in names {
+        if matches!(name, "default" | "bridge") {
+            return Ok(true);
+        }
+        if known.exact(name).is_some_and(|network| !network.is_node_local()) {
+            continue;
+        }
+        let (status, network) = api.engine.network(name).await?;
+        let has_gateway = network["Internal"] == false
+            && !matches!(network["Driver"].as_str(), Some("skep" | "null" | "host"));
+        if status == StatusCode::OK && has_gateway {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Asks the driver to give the endpoint no gateway. Options of a wrong type are left for the Engine to reject.
+pub fn omit_gateway(endpoint: &mut Value) {
+    let options = &mut endpoint["DriverOpts"];
+    if options.is_null() || options.is_object() {
+        options[NO_GATEWAY_OPTION] = "true".into();
+    }
+}
+
+/// Removes the option from a response, so that tools do not copy it to new containers.
+pub fn hide_option(container: &mut Value) {
+    let endpoints = container
+        .pointer_mut("/NetworkSettings/Networks")
+        .and_then(Value::as_object_mut);
+    for endpoint in endpoints.into_iter().flat_map(Map::values_mut) {
+        if let Some(Value::Object(options)) = endpoint.get_mut("DriverOpts") {
+            options.remove(NO_GATEWAY_OPTION);
+        }
+    }
+}

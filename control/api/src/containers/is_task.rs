@@ -1,0 +1,68 @@
+//! The filter `is-task` of `docker ps`: lists either the containers of tasks or all other containers. The Engine does not know which
+//! containers belong to tasks, so Skep applies this filter itself.
+
+use http_body_util::BodyExt;
+use hyper::StatusCode;
+use serde_json::Value;
+
+use super::show::list;
+use crate::Api;
+use crate::answer::{Answer, Body, fail, json};
+use crate::core::filter::Filters;
+use crate::core::query::Query;
+use crate::daemon::ApiError;
+use crate::pass::Call;
+
+/// On every container of a task.
+pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
+
+/// Lists containers, of tasks or others alone if `is-task` says so.
+pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
+    let filters = Filters::parse_any(query.get("filters"));
+    let Some((mut filters, are_tasks)) = filters.ok().and_then(|filters| {
+        let are_tasks = are_tasks(filters.get("is-task"))?;
+        Some((filters, are_tasks))
+    }) else {
+        // What is wrong with it the Engine says.
+        return list(api, call, query).await;
+    };
+    filters.take("is-task");
+    let mut query = query.clone();
+    let mut limit = None;
+    if are_tasks {
+        filters.add("label", TASK_LABEL);
+    } else if let Some(count) = query.get("limit").parse().ok().filter(|count| *count > 0) {
+        // With a limit stopped containers are listed too.
+        limit = Some(count);
+        query.remove("limit");
+        query.set("all", "1".to_string());
+    }
+    query.set("filters", filters.encode());
+    call.query = query.encode();
+    let answer = list(api, call, &query).await?;
+    if are_tasks || answer.status() != StatusCode::OK {
+        return Ok(answer);
+    }
+    let mut containers = read(answer.into_body()).await?;
+    containers.retain(|container| container["Labels"].get(TASK_LABEL).is_none());
+    containers.truncate(limit.unwrap_or(usize::MAX));
+    json(StatusCode::OK, &containers)
+}
+
+/// `None`: it is not asked for, or not by a word that means anything.
+fn are_tasks(words: &[String]) -> Option<bool> {
+    match words {
+        [word] if matches!(word.as_str(), "true" | "1") => Some(true),
+        [word] if matches!(word.as_str(), "false" | "0") => Some(false),
+        _ => None,
+    }
+}
+
+async fn read(body: Body) -> Result<Vec<Value>, ApiError> {
+    let unread = |error: String| {
+        let text = format!("reading the Docker Engine's list of containers: {error}");
+        fail(StatusCode::BAD_GATEWAY, text)
+    };
+    let bytes = body.collect().await.map_err(|error| unread(error.to_string()))?;
+    serde_json::from_slice(&bytes.to_bytes()).map_err(|error| unread(error.to_string()))
+}

@@ -1,0 +1,44 @@
+//! The context of every request handler: the node, its Docker Engine, and the state that outlives a request.
+
+use std::sync::Arc;
+
+use skep_manager::Manager;
+use skep_orchestrator::state::ClusterState;
+use tokio_util::sync::CancellationToken;
+
+use crate::answer::manager;
+use crate::daemon::{ApiError, Membership, NodeDaemon};
+use crate::events::log::EventLog;
+use crate::io::engine::Engine;
+use crate::measures::cache::Measures;
+use crate::visits::Execs;
+use crate::watch::shown::Watch;
+
+/// What every request handler sees.
+pub struct Api {
+    pub daemon: Arc<dyn NodeDaemon>,
+    pub engine: Engine,
+    pub events: EventLog,
+    pub execs: Execs,
+    pub measures: Measures,
+    pub watch: Watch,
+    pub shutdown: CancellationToken,
+}
+
+impl Api {
+    /// This node's manager, and a state with every write that any manager has answered. Fails without a manager or a leader.
+    pub async fn fresh_state(&self) -> Result<(Arc<Manager>, Arc<ClusterState>), ApiError> {
+        let manager = manager(self.daemon.membership())?;
+        manager.barrier().await?;
+        let state = manager.state().borrow().clone();
+        Ok((manager, state))
+    }
+
+    /// This node's id if the node is a manager. Otherwise empty.
+    pub fn manager_id(&self) -> String {
+        match self.daemon.membership() {
+            Membership::Manager(member, _) => member.node_id,
+            _ => String::new(),
+        }
+    }
+}

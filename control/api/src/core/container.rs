@@ -1,0 +1,417 @@
+//! Rewrites the JSON of `docker run`, `create` and `network connect` for overlay networks. Reads the networks, aliases and fixed
+//! addresses (`--ip`), and inserts the address that the swarm chose. Also replaces a mount of `/var/run/docker.sock` with Skep's
+//! socket (label `skep.docker-socket`).
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+use skep_orchestrator::network::sources;
+use skep_orchestrator::sockets::{self, Sockets};
+
+use crate::daemon::Addresses;
+
+/// A network that a create body names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wish {
+    /// As the client wrote it.
+    pub network: String,
+    pub aliases: Vec<String>,
+    /// Maps each alias of `--link NAME:ALIAS` to its name.
+    pub links: BTreeMap<String, String>,
+    /// Those that the client fixed.
+    pub addresses: Addresses,
+}
+
+/// What a wish became.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewAttachment {
+    pub wish: Wish,
+    pub id: String,
+    /// Without prefix lengths.
+    pub addresses: Addresses,
+    pub engine_id: String,
+    /// The twin's name, which is the overlay's.
+    pub name: String,
+}
+
+/// Networks that only the Engine can mean.
+pub fn is_predefined(network: &str) -> bool {
+    matches!(network, "" | "default" | "bridge" | "host" | "none" | "nat")
+        || network.starts_with("container:")
+}
+
+/// Gives the members that are read here their names in Docker's API reference. Go accepts them in upper and lower case.
+pub fn spell_create(body: &mut Value) {
+    spell(
+        Some(body),
+        &["HostConfig", "Hostname", "Labels", "NetworkingConfig"],
+    );
+    spell(body.get_mut("HostConfig"), &["Binds", "Mounts", "NetworkMode"]);
+    spell(body.get_mut("NetworkingConfig"), &["EndpointsConfig"]);
+    let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
+    let endpoints = endpoints.and_then(Value::as_object_mut);
+    endpoints
+        .into_iter()
+        .flat_map(Map::values_mut)
+        .for_each(spell_endpoint);
+}
+
+/// As [`spell_create`], for `/networks/{id}/connect`.
+pub fn spell_connect(body: &mut Value) {
+    spell(Some(body), &["Container", "EndpointConfig"]);
+    body.get_mut("EndpointConfig").map(spell_endpoint);
+}
+
+fn spell_endpoint(endpoint: &mut Value) {
+    spell(Some(endpoint), &["Aliases", "IPAMConfig", "Links"]);
+    spell(endpoint.get_mut("IPAMConfig"), &["IPv4Address", "IPv6Address"]);
+}
+
+fn spell(value: Option<&mut Value>, names: &[&str]) {
+    let Some(Value::Object(members)) = value else {
+        return;
+    };
+    for name in names
+        .iter()
+        .filter(|name| !members.contains_key(**name))
+        .collect::<Vec<_>>()
+    {
+        let given = members
+            .keys()
+            .find(|given| given.eq_ignore_ascii_case(name))
+            .cloned();
+        if let Some(value) = given.and_then(|given| members.remove(&given)) {
+            members.insert((*name).to_string(), value);
+        }
+    }
+}
+
+fn is_object_or_absent(value: &Value) -> bool {
+    value.is_object() || value.is_null()
+}
+
+fn is_endpoint(value: &Value) -> bool {
+    is_object_or_absent(value) && is_object_or_absent(&value["IPAMConfig"])
+}
+
+/// Whether what we read and write in a create body has the types of the API. We would replace what has not.
+pub fn is_create_body(body: &Value) -> bool {
+    let networking = &body["NetworkingConfig"];
+    let endpoints = &networking["EndpointsConfig"];
+    is_object_or_absent(body)
+        && [&body["HostConfig"], networking, endpoints]
+            .into_iter()
+            .all(is_object_or_absent)
+        && endpoints
+            .as_object()
+            .is_none_or(|all| all.values().all(is_endpoint))
+}
+
+/// As [`is_create_body`], for `/networks/{id}/connect`.
+pub fn is_connect_body(body: &Value) -> bool {
+    let name = &body["Container"];
+    body.is_object() && (name.is_string() || name.is_null()) && is_endpoint(&body["EndpointConfig"])
+}
+
+/// Every network a create body names that might be an overlay; the one of `NetworkMode` first.
+pub fn wishes(body: &Value) -> Vec<Wish> {
+    let mode = body
+        .pointer("/HostConfig/NetworkMode")
+        .and_then(Value::as_str)
+        .unwrap_or("");
+    let endpoints = body
+        .pointer("/NetworkingConfig/EndpointsConfig")
+        .and_then(Value::as_object);
+    let mut wishes: Vec<Wish> = endpoints
+        .into_iter()
+        .flatten()
+        .map(|(network, endpoint)| wish(network, endpoint))
+        .collect();
+    match wishes.iter().position(|wish| wish.network == mode) {
+        Some(at) => wishes.swap(0, at),
+        None => wishes.insert(0, wish(mode, &Value::Null)),
+    }
+    wishes.retain(|wish| !is_predefined(&wish.network));
+    for wish in &mut wishes {
+        wish.addresses.sources = sources(body);
+    }
+    wishes
+}
+
+/// The label `skep.network.sources` in a create body, or in `Config` of an inspected container.
+pub fn sources(config: &Value) -> Option<String> {
+    config["Labels"][sources::LABEL].as_str().map(str::to_string)
+}
+
+/// One endpoint's wish.
+pub fn wish(network: &str, endpoint: &Value) -> Wish {
+    let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
+    let fixed = |key: &str| endpoint["IPAMConfig"][key].as_str().unwrap_or("").to_string();
+    Wish {
+        network: network.to_string(),
+        aliases: aliases.filter_map(Value::as_str).map(str::to_string).collect(),
+        links: links(&endpoint["Links"]),
+        addresses: Addresses {
+            v4: fixed("IPv4Address"),
+            v6: fixed("IPv6Address"),
+            sources: None,
+        },
+    }
+}
+
+/// Parses `NAME:ALIAS`, and `/NAME:/CONTAINER/ALIAS`, which tools copy from `docker inspect`. A link without an alias adds no name.
+fn links(list: &Value) -> BTreeMap<String, String> {
+    let parse = |link: &Value| {
+        let (name, alias) = link.as_str()?.split_once(':')?;
+        let alias = alias.rsplit('/').next()?;
+        Some((alias.to_string(), name.trim_start_matches('/').to_string()))
+    };
+    list.as_array().into_iter().flatten().filter_map(parse).collect()
+}
+
+/// The names that a container has on all its networks. `config` is a create body, or `Config` of an inspected container.
+pub fn names(name: &str, config: &Value) -> Vec<String> {
+    let hostname = config["Hostname"].as_str().unwrap_or("");
+    let mut names = vec![name.to_string(), hostname.to_string()];
+    names.retain(|name| !name.is_empty());
+    names.dedup();
+    names
+}
+
+/// Writes the attachments into a create body: the Engine's ids and names of the twin networks, and fixed addresses.
+pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
+    for attachment in attachments {
+        let host = member(body, "HostConfig");
+        if host.get("NetworkMode").and_then(Value::as_str) == Some(&attachment.wish.network) {
+            host.insert(
+                "NetworkMode".to_string(),
+                Value::String(attachment.engine_id.clone()),
+            );
+        }
+        let networking = member(body, "NetworkingConfig");
+        let endpoints = child(networking, "EndpointsConfig");
+        let mut endpoint = endpoints.remove(&attachment.wish.network).unwrap_or(Value::Null);
+        set_addresses(&mut endpoint, &attachment.addresses);
+        endpoints.insert(attachment.name.clone(), endpoint);
+    }
+}
+
+/// Fixes the addresses of an endpoint.
+pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
+    let fixed = child(object(endpoint), "IPAMConfig");
+    for (key, address) in [("IPv4Address", &addresses.v4), ("IPv6Address", &addresses.v6)] {
+        if !address.is_empty() {
+            fixed.insert(key.to_string(), Value::String(address.clone()));
+        }
+    }
+}
+
+/// Takes all endpoints but the one of `NetworkMode` out of a create body: an Engine below API 1.44 takes one.
+pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Value)> {
+    let given = body.pointer("/NetworkingConfig/EndpointsConfig");
+    if given
+        .and_then(Value::as_object)
+        .is_none_or(|given| given.len() < 2)
+    {
+        return Vec::new();
+    }
+    let endpoints = child(member(body, "NetworkingConfig"), "EndpointsConfig");
+    let keep = endpoints
+        .keys()
+        .find(|name| mode_names.contains(&name.as_str()))
+        .or_else(|| endpoints.keys().next())
+        .cloned();
+    let (kept, rest): (Vec<_>, Vec<_>) = std::mem::take(endpoints)
+        .into_iter()
+        .partition(|(name, _)| Some(name) == keep.as_ref());
+    endpoints.extend(kept);
+    rest
+}
+
+/// Replaces binds of Docker's socket with the one that the container should get. True if one was replaced.
+pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
+    let label = body["Labels"][sockets::LABEL].as_str().map(str::to_string);
+    let wanted = |source: &str| sockets.in_place_of(source, label.as_deref());
+    let mut changed = false;
+    for bind in list(body, "/HostConfig/Binds") {
+        let (source, rest) = bind
+            .as_str()
+            .and_then(|text| text.split_once(':'))
+            .unwrap_or_default();
+        if let Some(socket) = wanted(source) {
+            *bind = Value::String(format!("{socket}:{rest}"));
+            changed = true;
+        }
+    }
+    for mount in list(body, "/HostConfig/Mounts")
+        .iter_mut()
+        .filter(|mount| mount["Type"] == "bind")
+    {
+        if let Some(socket) = mount["Source"].as_str().and_then(wanted) {
+            mount["Source"] = Value::String(socket.to_string());
+            changed = true;
+        }
+    }
+    changed
+}
+
+fn list<'a>(body: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+    match body.pointer_mut(pointer) {
+        Some(Value::Array(list)) => list,
+        _ => &mut [],
+    }
+}
+
+fn object(value: &mut Value) -> &mut Map<String, Value> {
+    if !value.is_object() {
+        *value = Value::Object(Map::new());
+    }
+    match value {
+        Value::Object(members) => members,
+        _ => unreachable!("it was made an object above"),
+    }
+}
+
+fn child<'a>(members: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
+    object(members.entry(key.to_string()).or_insert(Value::Null))
+}
+
+fn member<'a>(body: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
+    child(object(body), key)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn placed(network: &str, address: &str) -> NewAttachment {
+        NewAttachment {
+            wish: Wish {
+                network: network.to_string(),
+                ..Wish::default()
+            },
+            id: "a".to_string(),
+            addresses: Addresses {
+                v4: address.to_string(),
+                ..Addresses::default()
+            },
+            engine_id: format!("engine-{network}"),
+            name: network.to_string(),
+        }
+    }
+
+    #[test]
+    fn wishes_are_found() {
+        let body = json!({
+            "HostConfig": {"NetworkMode": "app"},
+            "NetworkingConfig": {"EndpointsConfig": {
+                "abc": {"Aliases": ["x"]},
+                "app": {"IPAMConfig": {"IPv4Address": "10.0.1.9"}},
+            }},
+        });
+        let found: Vec<_> = wishes(&body)
+            .into_iter()
+            .map(|w| (w.network, w.aliases, w.addresses.v4))
+            .collect();
+        let expected = [
+            ("app".to_string(), vec![], "10.0.1.9".to_string()),
+            ("abc".to_string(), vec!["x".to_string()], String::new()),
+        ];
+        assert_eq!(found, expected);
+        assert!(wishes(&json!({"HostConfig": {"NetworkMode": "host"}})).is_empty());
+        assert!(wishes(&json!({})).is_empty());
+    }
+
+    #[test]
+    fn other_types_than_the_apis_are_seen() {
+        let good = [
+            json!({}),
+            json!({"HostConfig": null, "NetworkingConfig": {"EndpointsConfig": {"a": null, "b": {"IPAMConfig": {}}}}}),
+        ];
+        let bad = [
+            json!([]),
+            json!({"HostConfig": "host"}),
+            json!({"NetworkingConfig": []}),
+            json!({"NetworkingConfig": {"EndpointsConfig": {"a": 1}}}),
+            json!({"NetworkingConfig": {"EndpointsConfig": {"a": {"IPAMConfig": "10.0.0.2"}}}}),
+        ];
+        assert!(good.iter().all(is_create_body));
+        assert!(!bad.iter().any(is_create_body));
+        assert!(is_connect_body(&json!({"Container": "a", "EndpointConfig": {}})));
+        assert!(is_connect_body(&json!({"EndpointConfig": null})));
+        assert!(!is_connect_body(&json!({"Container": {}})));
+        assert!(!is_connect_body(
+            &json!({"Container": "a", "EndpointConfig": "b"})
+        ));
+    }
+
+    #[test]
+    fn names_may_have_any_case() {
+        let mut body = json!({
+            "hostconfig": {"networkMode": "app"},
+            "NetworkingConfig": {"endpointsConfig": {"App": {"ipamconfig": {"ipv4address": "10.0.1.9"}}}},
+        });
+        spell_create(&mut body);
+        let expected = json!({
+            "HostConfig": {"NetworkMode": "app"},
+            "NetworkingConfig": {"EndpointsConfig": {"App": {"IPAMConfig": {"IPv4Address": "10.0.1.9"}}}},
+        });
+        assert_eq!(body, expected);
+        let mut body = json!({"container": "a", "endpointconfig": {"aliases": ["b"]}});
+        spell_connect(&mut body);
+        assert_eq!(
+            body,
+            json!({"Container": "a", "EndpointConfig": {"Aliases": ["b"]}})
+        );
+    }
+
+    #[test]
+    fn places_are_written() {
+        let mut body = json!({"HostConfig": {"NetworkMode": "app"}, "NetworkingConfig": null});
+        write_attachments(&mut body, &[placed("app", "10.0.1.5")]);
+        let expected = json!({
+            "HostConfig": {"NetworkMode": "engine-app"},
+            "NetworkingConfig": {"EndpointsConfig": {"app": {"IPAMConfig": {"IPv4Address": "10.0.1.5"}}}},
+        });
+        assert_eq!(body, expected);
+    }
+
+    #[test]
+    fn endpoints_are_split_for_an_old_engine() {
+        let mut body = json!({"NetworkingConfig": {"EndpointsConfig": {"a": {}, "b": {}, "c": {}}}});
+        let rest: Vec<_> = split_endpoints(&mut body, &["b"])
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
+        assert_eq!(rest, ["a", "c"]);
+        assert_eq!(body["NetworkingConfig"]["EndpointsConfig"], json!({"b": {}}));
+    }
+
+    #[test]
+    fn the_socket_is_redirected() {
+        let make = |labels: Value| {
+            json!({
+                "Labels": labels,
+                "HostConfig": {
+                    "Binds": ["/var/run/docker.sock:/var/run/docker.sock:ro", "/srv:/srv"],
+                    "Mounts": [{"Type": "bind", "Source": "/run/docker.sock", "Target": "/s"}],
+                },
+            })
+        };
+        let mut body = make(json!({}));
+        let sockets = Sockets {
+            skep: "/run/skep/docker.sock".into(),
+            engine: "/var/run/docker.sock".into(),
+        };
+        assert!(redirect_socket(&mut body, &sockets));
+        assert_eq!(
+            body["HostConfig"]["Binds"],
+            json!(["/run/skep/docker.sock:/var/run/docker.sock:ro", "/srv:/srv"])
+        );
+        assert_eq!(body["HostConfig"]["Mounts"][0]["Source"], "/run/skep/docker.sock");
+        let mut body = make(json!({"skep.docker-socket": "engine"}));
+        assert!(!redirect_socket(&mut body, &sockets));
+    }
+}

@@ -1,0 +1,345 @@
+//! Builds the view of the swarm that the web UI shows (`GET /skep/watch`). Selects the tasks and fields to include, and finds the
+//! changes since the previous view. `api/core/load.rs` computes CPU, memory and traffic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use skep_model::*;
+use skep_orchestrator::address::Subnets;
+use skep_orchestrator::dirty::is_up_to_date;
+use skep_orchestrator::gateway::{is_exposed, is_strict};
+use skep_orchestrator::network::encryption::is_encrypted;
+use skep_orchestrator::network::ingress::bare_text;
+use skep_orchestrator::overview::{self, Counted};
+use skep_orchestrator::state::{ClusterState, Place, Records, has_ended, is_wanted, node_name, place_of};
+
+use super::objects::{self, Objects, kept, member, objects};
+use super::shape::node::message;
+
+#[cfg(test)]
+mod tests;
+
+/// Label that `docker stack deploy` sets.
+const STACK: &str = "com.docker.stack.namespace";
+
+/// The swarm as the page shows it at one moment.
+#[derive(Debug, Default)]
+pub struct Picture {
+    swarm: Arc<str>,
+    nodes: Objects,
+    services: Objects,
+    tasks: Objects,
+    networks: Objects,
+    addresses: Objects,
+}
+
+/// What a picture is made of.
+#[derive(Clone, Default)]
+pub struct Scene {
+    pub state: Arc<ClusterState>,
+    /// Id of the node that leads.
+    pub leader: Option<String>,
+    pub around: Arc<Around>,
+}
+
+/// What the swarm's state does not say.
+#[derive(Debug, Default, PartialEq)]
+pub struct Around {
+    /// As in `GET /skep/status`.
+    pub health: String,
+    pub findings: Value,
+    /// Names of nodes, by ingress address.
+    pub holders: BTreeMap<String, String>,
+}
+
+/// `before`: the last picture, and what it was made of.
+pub fn draw(scene: &Scene, before: Option<(&Scene, &Picture)>) -> Picture {
+    let state = &*scene.state;
+    let old = before.map(|(scene, _)| &*scene.state);
+    let has_same_leader = before.is_some_and(|(old, _)| old.leader == scene.leader);
+    let has_same_networks = old.is_some_and(|old| old.networks.changes_to(&state.networks).next().is_none());
+    let same_nodes = old.filter(|_| has_same_leader && has_same_networks);
+    let is_same_node = |node: &Arc<Node>| is_in(same_nodes.map(|old| &old.nodes), &node.id, node);
+    let is_same_task = |task: &Arc<Task>| is_in(old.map(|old| &*old.tasks), &task.id, task);
+    let nodes = state.nodes.values();
+    let subnets = Subnets::of(state);
+    let tasks = shown(state);
+    let drawn = |objects: fn(&Picture) -> &Objects| before.map(|(_, picture)| objects(picture));
+    let (old_nodes, old_tasks) = (drawn(|old| &old.nodes), drawn(|old| &old.tasks));
+    Picture {
+        swarm: kept(
+            before.map(|(_, old)| &old.swarm),
+            &swarm(state, scene.leader.as_deref(), &scene.around),
+        ),
+        nodes: nodes
+            .map(|node| {
+                let known = old_nodes
+                    .and_then(|old| old.get(&node.id))
+                    .filter(|_| is_same_node(node));
+                let text = known.cloned();
+                let make = || {
+                    self::node(&subnets, node, scene.leader.as_deref())
+                        .to_string()
+                        .into()
+                };
+                (node.id.clone(), text.unwrap_or_else(make))
+            })
+            .collect(),
+        tasks: tasks
+            .into_iter()
+            .map(|task| {
+                let known = old_tasks
+                    .and_then(|old| old.get(&task.id))
+                    .filter(|_| is_same_task(task));
+                let text = known.cloned();
+                let make = || self::task(state, task).to_string().into();
+                (task.id.clone(), text.unwrap_or_else(make))
+            })
+            .collect(),
+        services: objects(drawn(|old| &old.services), services(state)),
+        networks: objects(drawn(|old| &old.networks), networks(state)),
+        addresses: objects(drawn(|old| &old.addresses), addresses(state, &scene.around)),
+    }
+}
+
+fn is_in<T>(objects: Option<&Records<T>>, id: &str, object: &Arc<T>) -> bool {
+    let known = objects.and_then(|objects| objects.get(id));
+    known.is_some_and(|known| Arc::ptr_eq(known, object))
+}
+
+fn swarm(state: &ClusterState, leader: Option<&str>, around: &Around) -> Value {
+    let findings = around.findings.as_array().into_iter().flatten().map(
+        |finding| json!({"level": finding["severity"], "text": finding["text"], "remedy": finding["remedy"]}),
+    );
+    json!({
+        "id": state.cluster.as_ref().map_or("", |cluster| &cluster.id),
+        "health": match around.health.as_str() {
+            _ if leader.is_none() => "down",
+            "healthy" => "healthy",
+            _ => "degraded",
+        },
+        "findings": findings.collect::<Vec<_>>(),
+        "managers": overview::managers(state).count(),
+        "leader": leader,
+        "version": env!("CARGO_PKG_VERSION"),
+    })
+}
+
+fn node(subnets: &Subnets, node: &Node, leader: Option<&str>) -> Value {
+    let none = NodeDescription::default();
+    let description = node.description.as_ref().unwrap_or(&none);
+    json!({
+        "name": node_name(node),
+        "address": node.address,
+        "role": node.spec.role().word(),
+        "is_leader": leader == Some(&node.id),
+        "state": node.state().word(),
+        "availability": node.spec.availability().word(),
+        "message": message(node, subnets.overlaps(node)),
+        "engine": description.engine_version,
+        "cpus": description.nano_cpus / 1_000_000_000,
+        "memory": description.memory,
+        "labels": node.spec.labels,
+    })
+}
+
+fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
+    let is_strict = is_strict(state);
+    let services = overview::services(state).into_iter();
+    services.map(move |one| (one.service.id.as_str(), service(state, &one, is_strict)))
+}
+
+fn service(state: &ClusterState, counted: &Counted, is_strict: bool) -> Value {
+    let Counted {
+        service,
+        tasks,
+        status,
+    } = counted;
+    let spec = &service.spec;
+    let ports = service.ports.iter().map(|port| {
+        json!({
+            "published": port.published_port,
+            "target": port.target_port,
+            "protocol": port.protocol().word(),
+            "mode": port.publish_mode().word(),
+        })
+    });
+    let networks = skep_orchestrator::state::networks_of(spec).iter();
+    json!({
+        "name": spec.name,
+        "stack": spec.labels.get(STACK).map_or("", String::as_str),
+        "image": bare_image(&spec.task.container.image),
+        "mode": mode(service),
+        "wanted": status.desired_tasks,
+        "running": status.running_tasks,
+        "created_at": ms(service.meta.created_at),
+        "updated_at": ms(service.meta.updated_at),
+        "update": service.update_status.as_ref().map(|status| update(state, service, status, tasks)),
+        "ports": ports.collect::<Vec<_>>(),
+        "networks": networks.map(|network| &network.target).collect::<Vec<_>>(),
+        "hosts": hosts(spec, is_strict),
+    })
+}
+
+fn mode(service: &Service) -> &'static str {
+    match &service.spec.mode {
+        _ if service.cron.is_some() => "cron",
+        Some(ServiceMode::Global(_)) => "global",
+        Some(ServiceMode::ReplicatedJob(_)) => "replicated job",
+        Some(ServiceMode::GlobalJob(_)) => "global job",
+        Some(ServiceMode::Replicated(_)) | None => "replicated",
+    }
+}
+
+/// How far an update is: wanted tasks that run by the present spec, of all.
+fn update(state: &ClusterState, service: &Service, status: &UpdateStatus, tasks: &[&Task]) -> Value {
+    let is_new = |task: &&&Task| {
+        let node = state.nodes.get(&task.node_id).map(|node| &**node);
+        task.status.state() == TaskState::Running && is_up_to_date(service, task, node)
+    };
+    let wanted = tasks.iter().filter(|task| is_wanted(task));
+    let places: BTreeSet<_> = wanted.clone().map(|task| place_of(task)).collect();
+    let done: BTreeSet<_> = wanted.filter(is_new).map(|task| place_of(task)).collect();
+    json!({
+        "state": status.state,
+        "message": status.message,
+        "started_at": status.started_at.map(ms),
+        "done": done.len(),
+        "all": places.len(),
+    })
+}
+
+/// Without the digest.
+fn bare_image(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(image, _)| image)
+}
+
+/// Names by which the gateway leads to the service, as its labels say.
+fn hosts(spec: &ServiceSpec, is_strict: bool) -> Vec<&str> {
+    if !is_exposed(&spec.labels, is_strict) {
+        return Vec::new();
+    }
+    let rules = spec.labels.iter().filter(|(key, _)| key.ends_with(".rule"));
+    let named: BTreeSet<&str> = rules.flat_map(|(_, rule)| hosts_of(rule)).collect();
+    match named.is_empty() {
+        true => vec![&spec.name],
+        false => named.into_iter().collect(),
+    }
+}
+
+/// Of a rule such as ``Host(`a.example.com`) && PathPrefix(`/x`)``.
+fn hosts_of(rule: &str) -> impl Iterator<Item = &str> {
+    let matchers = rule.split("Host(").skip(1);
+    matchers.flat_map(|rest| {
+        let inner = rest.split(')').next().unwrap_or_default();
+        inner.split(['`', '"']).skip(1).step_by(2)
+    })
+}
+
+/// All that have not ended, and of each place the newest one that has. Tasks that were never given to a service's place do not occur.
+fn shown(state: &ClusterState) -> Vec<&Arc<Task>> {
+    let mut live = Vec::new();
+    let mut ended: BTreeMap<(&str, Place), &Arc<Task>> = BTreeMap::new();
+    for task in state.tasks.values() {
+        if !has_ended(task) {
+            live.push(task);
+            continue;
+        }
+        let newest = ended.entry((&task.service_id, place_of(task))).or_insert(task);
+        if task.meta.created_at > newest.meta.created_at {
+            *newest = task;
+        }
+    }
+    live.extend(ended.into_values());
+    live
+}
+
+fn task(state: &ClusterState, task: &Task) -> Value {
+    let place = match (task.slot, state.nodes.get(&task.node_id)) {
+        (0, Some(node)) => node_name(node).to_string(),
+        (slot, _) => slot.to_string(),
+    };
+    json!({
+        "name": format!("{}.{place}", task.service.name),
+        "service": task.service_id,
+        "node": task.node_id,
+        "state": task.status.state().word(),
+        "wanted": task.desired_state().word(),
+        "since": ms(task.status.timestamp),
+        "message": task.status.err,
+        "image": bare_image(&task.spec.container.image),
+    })
+}
+
+fn networks(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
+    state.networks.values().map(|network| {
+        let spec = &network.spec;
+        let value = json!({
+            "name": spec.name,
+            "driver": if spec.driver.is_empty() { "overlay" } else { &spec.driver },
+            "subnets": network.ipam.iter().map(|ipam| &ipam.subnet).collect::<Vec<_>>(),
+            "is_encrypted": is_encrypted(state, network),
+            "is_internal": spec.internal,
+            "is_attachable": spec.attachable,
+        });
+        (network.id.as_str(), value)
+    })
+}
+
+fn addresses<'a>(state: &'a ClusterState, around: &Around) -> impl Iterator<Item = (&'a str, Value)> {
+    let by_index: BTreeMap<u32, &Node> = state.nodes.values().map(|node| (node.index, &**node)).collect();
+    state.ingress_addresses.values().map(move |address| {
+        let owners = address.owners.iter().filter_map(|owner| by_index.get(owner));
+        let holder = around.holders.get(&bare_text(address));
+        let holder = holder.and_then(|name| owners.clone().find(|node| node_name(node) == name));
+        let text = address.spec.address.as_str();
+        let value = json!({
+            "holder": holder.map(|node| &node.id),
+            "owners": owners.map(|node| &node.id).collect::<Vec<_>>(),
+        });
+        (text.split('/').next().unwrap_or(text), value)
+    })
+}
+
+fn ms(at: Timestamp) -> i64 {
+    at / 1_000_000
+}
+
+/// The first event of a stream. `own`: name of the node that answers.
+pub fn all(picture: &Picture, at: Timestamp, own: &str, can_change: bool) -> String {
+    let head = json!({"at": ms(at), "self": own, "can_change": can_change}).to_string();
+    let mut text = head.trim_end_matches('}').to_string();
+    member(&mut text, "swarm", &picture.swarm);
+    for (kind, all) in kinds(picture) {
+        objects::all(&mut text, kind, all);
+    }
+    text.push('}');
+    text
+}
+
+/// What is not the same any more. `None`: all is.
+pub fn change(old: &Picture, new: &Picture, at: Timestamp) -> Option<String> {
+    let head = json!({"at": ms(at)}).to_string();
+    let mut text = head.trim_end_matches('}').to_string();
+    let begin = text.len();
+    if old.swarm != new.swarm {
+        member(&mut text, "swarm", &new.swarm);
+    }
+    for ((kind, old), (_, new)) in kinds(old).into_iter().zip(kinds(new)) {
+        objects::changes(&mut text, kind, old, new);
+    }
+    let has_changed = text.len() > begin;
+    text.push('}');
+    has_changed.then_some(text)
+}
+
+fn kinds(picture: &Picture) -> [(&'static str, &Objects); 5] {
+    [
+        ("nodes", &picture.nodes),
+        ("services", &picture.services),
+        ("tasks", &picture.tasks),
+        ("networks", &picture.networks),
+        ("addresses", &picture.addresses),
+    ]
+}

@@ -1,0 +1,170 @@
+//! Computes the load figures for the web UI, as rates between two measurements of each node (`agent/src/measure/`). The figures are
+//! rounded as the page shows them, so that only visible changes are sent.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+use skep_model::{Measure, TaskMeasure};
+
+use super::objects::{Objects, changes, objects};
+
+/// By node id.
+type All = BTreeMap<String, Measure>;
+
+const SECOND: f64 = 1e9;
+/// Binary digits that are told: one percent and one in a thousand.
+const ROUGH: u32 = 7;
+const FINE: u32 = 10;
+
+/// By id.
+#[derive(Debug, Default)]
+pub struct Load {
+    nodes: Objects,
+    tasks: Objects,
+}
+
+/// Of nodes and tasks that are in both measurements. `told`: the last one of these.
+pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
+    let both = now.iter().filter_map(|(id, new)| {
+        let old = before.get(id).filter(|old| new.at > old.at)?;
+        Some((id, old, new, new.at.abs_diff(old.at) as f64 / SECOND))
+    });
+    let nodes = both
+        .clone()
+        .map(|(id, old, new, seconds)| (id, node(old, new, seconds)));
+    let tasks = both.flat_map(|(_, old, new, seconds)| {
+        let tasks = new.tasks.iter();
+        tasks.filter_map(move |(id, new)| Some((id, task(old.tasks.get(id)?, new, seconds))))
+    });
+    Load {
+        nodes: objects(told.map(|told| &told.nodes), nodes),
+        tasks: objects(told.map(|told| &told.tasks), tasks),
+    }
+}
+
+/// The event for whoever knows `old`. It also comes if nothing has changed: the page draws lines of it.
+pub fn change(old: &Load, new: &Load) -> String {
+    let mut text = String::from("{");
+    changes(&mut text, "nodes", &old.nodes, &new.nodes);
+    changes(&mut text, "tasks", &old.tasks, &new.tasks);
+    text.push('}');
+    text
+}
+
+fn node(old: &Measure, new: &Measure, seconds: f64) -> Value {
+    let (old, host) = (&old.host, &new.host);
+    let disks = host.disks.iter().map(|(folder, disk)| {
+        let used = disk.size.saturating_sub(disk.available);
+        (
+            folder.clone(),
+            json!({"used": coarse(used, FINE), "all": disk.size}),
+        )
+    });
+    json!({
+        "cpu": processors(old.cpu, host.cpu, seconds),
+        "cpus": host.cpus,
+        "memory": coarse(host.memory.saturating_sub(host.memory_available), ROUGH),
+        "memory_all": host.memory,
+        "received": rate(old.received, host.received, seconds),
+        "sent": rate(old.sent, host.sent, seconds),
+        "disks": disks.collect::<Map<_, _>>(),
+    })
+}
+
+fn task(old: &TaskMeasure, new: &TaskMeasure, seconds: f64) -> Value {
+    let used = old.cpu.zip(new.cpu);
+    json!({
+        "cpu": used.map(|(old, new)| processors(old, new, seconds)),
+        "memory": new.memory.map(|memory| coarse(memory, ROUGH)),
+        "limit": new.memory_limit,
+    })
+}
+
+/// Processors in use, with two digits that count: 0.07, 1.5, 12. From their time in nanoseconds.
+fn processors(old: u64, new: u64, seconds: f64) -> f64 {
+    let used = new.saturating_sub(old) as f64 / SECOND / seconds;
+    let parts = match used {
+        used if used < 1.0 => 100.0,
+        used if used < 10.0 => 10.0,
+        _ => 1.0,
+    };
+    (used * parts).round() / parts
+}
+
+/// In a second.
+fn rate(old: u64, new: u64, seconds: f64) -> u64 {
+    coarse((new.saturating_sub(old) as f64 / seconds).round() as u64, ROUGH)
+}
+
+/// Rounded to so many binary digits.
+pub fn coarse(count: u64, digits: u32) -> u64 {
+    let rest = (u64::BITS - count.leading_zeros()).saturating_sub(digits);
+    let half = (1_u64 << rest) >> 1;
+    (count.saturating_add(half) >> rest) << rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(load: &Load) -> Value {
+        serde_json::from_str(&change(&Load::default(), load)).unwrap()
+    }
+
+    fn measure(at: i64, cpu: u64, received: u64) -> All {
+        let mut measure = Measure {
+            at: at * 1_000_000_000,
+            ..Measure::default()
+        };
+        measure.host.cpu = cpu;
+        measure.host.received = received;
+        let task = TaskMeasure {
+            cpu: Some(cpu / 2),
+            ..TaskMeasure::default()
+        };
+        measure.tasks.insert("t1".to_string(), task);
+        BTreeMap::from([("n1".to_string(), measure)])
+    }
+
+    #[test]
+    fn rates_are_for_a_second() {
+        let shown = told(&load(
+            &measure(10, 0, 1000),
+            &measure(12, 3_000_000_000, 5000),
+            None,
+        ));
+        assert_eq!(shown["nodes"]["n1"]["cpu"], 1.5);
+        assert_eq!(shown["nodes"]["n1"]["received"], 2000);
+        assert_eq!(shown["tasks"]["t1"]["cpu"], 0.75);
+    }
+
+    #[test]
+    fn a_host_that_started_again_counts_from_nothing() {
+        let shown = told(&load(&measure(10, 9_000_000_000, 7000), &measure(12, 0, 0), None));
+        assert_eq!(shown["nodes"]["n1"]["cpu"], 0.0);
+        assert_eq!(
+            told(&load(&measure(10, 0, 0), &measure(10, 0, 0), None)),
+            json!({})
+        );
+    }
+
+    #[test]
+    fn what_nobody_would_see_is_not_told() {
+        let first = load(&measure(10, 0, 0), &measure(12, 3_000_000_000, 100_000), None);
+        let next = load(
+            &measure(10, 0, 0),
+            &measure(12, 3_004_000_000, 100_100),
+            Some(&first),
+        );
+        assert_eq!(change(&first, &next), "{}");
+        for (count, rounded) in [
+            (0, 0),
+            (127, 127),
+            (1001, 1000),
+            (1005, 1008),
+            (u64::MAX, 127 << 57),
+        ] {
+            assert_eq!(coarse(count, ROUGH), rounded, "{count}");
+        }
+    }
+}

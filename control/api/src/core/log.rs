@@ -1,0 +1,356 @@
+//! Formats the lines of `docker service logs` with their timestamps (`--timestamps`), details such as the task's id (`--details`), and
+//! frame headers. Also drops lines that the Engine repeats after an interruption.
+//!
+//! A frame has one byte for the stream (1 is stdout, 2 is stderr), three zero bytes, a four-byte big-endian length, and one log line.
+
+use skep_model::{Task, Timestamp};
+
+use super::time::seconds;
+
+const HEADER: usize = 8;
+pub const STDOUT: u8 = 1;
+pub const STDERR: u8 = 2;
+/// A message of the server itself: clients end with it as their error.
+pub const SYSTEM_ERROR: u8 = 3;
+/// The Engine cuts longer lines, and each part has its own time and details (moby daemon/logger/copier.go).
+const LINE: usize = 16 << 10;
+/// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
+const MAX_BUFFERED: usize = 4 << 20;
+/// A time that is earlier than the last one by more than this comes of a clock that was set, not of two streams that raced.
+const RACE: Timestamp = 1_000_000_000;
+
+/// What every line is told apart by, as `key=value`.
+pub fn details(task: &Task) -> Vec<String> {
+    vec![
+        format!("com.docker.swarm.node.id={}", task.node_id),
+        format!("com.docker.swarm.service.id={}", task.service_id),
+        format!("com.docker.swarm.task.id={}", task.id),
+    ]
+}
+
+/// How lines of one task are written.
+#[derive(Clone, Debug)]
+pub struct Style {
+    /// Empty: none are asked for. Else a line of the Engine begins with those of its own, which may be none.
+    pub details: Vec<String>,
+    /// The Engine's lines begin with a time.
+    pub timed: bool,
+    /// The client gets the times.
+    pub timestamps: bool,
+    /// The task has a terminal: one stream, no frames.
+    pub tty: bool,
+}
+
+/// Turns the Engine's stream to Swarm's, piece by piece.
+pub struct Rewriter {
+    style: Style,
+    rest: Vec<u8>,
+    reached: Reached,
+}
+
+/// A line of the Engine.
+struct Line<'a> {
+    stream: u8,
+    /// 0 if it has no time.
+    at: Timestamp,
+    /// The time as the Engine wrote it, with the space behind it.
+    time: &'a [u8],
+    /// The details and the text.
+    rest: &'a [u8],
+}
+
+/// How far a log was read, by the times of its lines.
+#[derive(Default)]
+struct Reached {
+    /// The latest time; 0 before the first line.
+    at: Timestamp,
+    /// Lines with that time.
+    lines: usize,
+    /// How many of them the Engine is about to repeat.
+    repeated: usize,
+}
+
+impl Reached {
+    /// Whether a line of this time was not read before.
+    fn is_new(&mut self, at: Timestamp) -> bool {
+        if at == self.at && self.repeated > 0 {
+            self.repeated -= 1;
+            return false;
+        }
+        if at == self.at {
+            self.lines += 1;
+        } else if at > self.at || at > 0 && self.at - at > RACE {
+            *self = Reached {
+                at,
+                lines: 1,
+                repeated: 0,
+            };
+        }
+        true
+    }
+}
+
+impl Rewriter {
+    pub fn new(style: Style) -> Rewriter {
+        Rewriter {
+            style,
+            rest: Vec::new(),
+            reached: Reached::default(),
+        }
+    }
+
+    /// What was written before `at` is not wanted when the log is resumed.
+    pub fn begin(&mut self, at: Timestamp) {
+        self.reached.at = at;
+    }
+
+    /// Takes a piece; answers what is complete.
+    pub fn take(&mut self, piece: &[u8]) -> Vec<u8> {
+        if self.style.tty && !self.style.timed && self.style.details.is_empty() {
+            // A prompt has no end of line.
+            return piece.to_vec();
+        }
+        self.rest.extend_from_slice(piece);
+        let mut out = Vec::new();
+        let mut used = 0;
+        while let Some((line, length)) = self.style.next(&self.rest[used..]) {
+            if self.reached.is_new(line.at) {
+                self.style.rewrite(&line, &mut out);
+            }
+            used += length;
+        }
+        self.rest.drain(..used);
+        out
+    }
+
+    pub fn is_overfull(&self) -> bool {
+        self.rest.len() > MAX_BUFFERED
+    }
+
+    /// What was left when the stream ended in mid-line.
+    pub fn end(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let rest = std::mem::take(&mut self.rest);
+        if self.style.tty && !rest.is_empty() {
+            let line = self.style.line(STDOUT, &rest);
+            if self.reached.is_new(line.at) {
+                self.style.rewrite(&line, &mut out);
+            }
+        }
+        out
+    }
+
+    /// Prepares for a stream that begins with the last line that was read. Answers from when on the Engine is to send it, as
+    /// its `since`; `None`: no line with a time was read yet.
+    pub fn resume(&mut self) -> Option<String> {
+        self.rest.clear();
+        self.reached.repeated = self.reached.lines;
+        let at = self.reached.at;
+        (at > 0).then(|| format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000))
+    }
+}
+
+impl Style {
+    /// The first line of the Engine's stream, and its length there.
+    fn next<'a>(&self, stream: &'a [u8]) -> Option<(Line<'a>, usize)> {
+        if self.tty {
+            let (_, text) = word(self.line(STDOUT, stream).rest, !self.details.is_empty());
+            let longest = stream.len() - text.len() + LINE;
+            let end = match stream.iter().take(longest).position(|byte| *byte == b'\n') {
+                Some(at) => at + 1,
+                None if stream.len() >= longest => longest,
+                None => return None,
+            };
+            return Some((self.line(STDOUT, &stream[..end]), end));
+        }
+        let header = stream.get(..HEADER)?;
+        let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
+        let line = stream.get(HEADER..HEADER + length)?;
+        Some((self.line(header[0], line), HEADER + length))
+    }
+
+    fn line<'a>(&self, stream: u8, line: &'a [u8]) -> Line<'a> {
+        let (time, rest) = word(line, self.timed);
+        let text = std::str::from_utf8(time).unwrap_or_default();
+        let at = if self.timed {
+            seconds(text.trim_end())
+        } else {
+            None
+        };
+        let (at, time, rest) = match at {
+            Some(at) => (at, time, rest),
+            None => (0, &[][..], line),
+        };
+        Line {
+            stream,
+            at,
+            time,
+            rest,
+        }
+    }
+
+    /// Writes one line of the Engine: `[time ][details ]text`.
+    fn rewrite(&self, line: &Line, out: &mut Vec<u8>) {
+        let (own, text) = word(line.rest, !self.details.is_empty());
+        let time = if self.timestamps { line.time } else { &[] };
+        let mut payload = time.to_vec();
+        if !self.details.is_empty() {
+            let own = String::from_utf8_lossy(own);
+            let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_string();
+            let ours: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
+            // The swarm has the last word on its own keys.
+            let own = own
+                .trim_end()
+                .split(',')
+                .filter(|pair| !pair.is_empty() && !ours.contains(&key(pair)));
+            let mut pairs: Vec<&str> = own.chain(self.details.iter().map(String::as_str)).collect();
+            pairs.sort_unstable();
+            payload.extend_from_slice(pairs.join(",").as_bytes());
+            payload.push(b' ');
+        }
+        payload.extend_from_slice(text);
+        self.frame(line.stream, &payload, out);
+    }
+
+    /// Writes one line that is not the Engine's.
+    pub fn write(&self, stream: u8, text: &[u8], out: &mut Vec<u8>) {
+        let mut payload = Vec::new();
+        if !self.details.is_empty() {
+            payload.extend_from_slice(self.details.join(",").as_bytes());
+            payload.push(b' ');
+        }
+        payload.extend_from_slice(text);
+        self.frame(stream, &payload, out);
+    }
+
+    fn frame(&self, stream: u8, payload: &[u8], out: &mut Vec<u8>) {
+        if !self.tty {
+            out.extend_from_slice(&[stream, 0, 0, 0]);
+            out.extend_from_slice(&(payload.len() as u32).to_be_bytes());
+        }
+        out.extend_from_slice(payload);
+    }
+}
+
+/// Splits the first word off, space included, if there is one to split.
+fn word(line: &[u8], is_there: bool) -> (&[u8], &[u8]) {
+    let end = line.iter().position(|byte| *byte == b' ').map_or(0, |at| at + 1);
+    line.split_at(if is_there { end } else { 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn frame(stream: u8, text: &str) -> Vec<u8> {
+        let mut out = Vec::new();
+        let plain = Style {
+            details: Vec::new(),
+            ..style(false, false)
+        };
+        plain.write(stream, text.as_bytes(), &mut out);
+        out
+    }
+
+    fn style(timestamps: bool, tty: bool) -> Style {
+        Style {
+            details: vec!["b=c".to_string()],
+            timed: timestamps,
+            timestamps,
+            tty,
+        }
+    }
+
+    /// Of a log that is followed; the client wants text alone.
+    fn followed(tty: bool) -> Rewriter {
+        Rewriter::new(Style {
+            details: Vec::new(),
+            timed: true,
+            ..style(false, tty)
+        })
+    }
+
+    #[test]
+    fn an_endless_frame_is_noticed() {
+        let mut log = Rewriter::new(style(false, false));
+        log.take(&[0xff; LINE]);
+        assert!(!log.is_overfull());
+        log.take(&vec![0; MAX_BUFFERED]);
+        assert!(log.is_overfull());
+    }
+
+    #[test]
+    fn details_stand_after_the_time() {
+        let mut rewriter = Rewriter::new(style(true, false));
+        let out = rewriter.take(&frame(STDERR, "2026-11-24T06:32:22Z  an error\n"));
+        assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c an error\n"));
+        let mut rewriter = Rewriter::new(style(true, false));
+        let out = rewriter.take(&frame(STDERR, "2026-11-24T06:32:22Z b=x,label=1 an error\n"));
+        assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c,label=1 an error\n"));
+    }
+
+    #[test]
+    fn a_terminal_has_no_frames() {
+        let mut rewriter = Rewriter::new(style(false, true));
+        assert_eq!(rewriter.take(b" one\n tw"), b"b=c one\n");
+        assert_eq!(rewriter.end(), b"b=c tw");
+    }
+
+    #[test]
+    fn a_log_goes_on_behind_the_last_line_that_was_read() {
+        let line =
+            |second: u32, text: &str| frame(STDOUT, &format!("2026-11-24T06:32:{second:02}.5Z {text}\n"));
+        let mut log = followed(false);
+        assert_eq!(log.resume(), None);
+        let first = [line(1, "a"), line(2, "b"), line(2, "c")].concat();
+        let torn = &line(3, "d")[..20];
+        assert_eq!(
+            log.take(&[&first, torn].concat()),
+            [frame(STDOUT, "a\n"), frame(STDOUT, "b\n"), frame(STDOUT, "c\n")].concat()
+        );
+        assert_eq!(log.resume().as_deref(), Some("1795501922.500000000"));
+        let again = [line(2, "b"), line(2, "c"), line(2, "new"), line(3, "d")].concat();
+        assert_eq!(
+            log.take(&again),
+            [frame(STDOUT, "new\n"), frame(STDOUT, "d\n")].concat()
+        );
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_silences_no_log() {
+        let line = |time: &str| frame(STDOUT, &format!("2026-11-24T{time}Z x\n"));
+        let mut log = followed(false);
+        assert!(!log.take(&line("09:00:00")).is_empty());
+        assert!(!log.take(&line("06:00:00")).is_empty());
+        // Two streams race by moments.
+        assert!(!log.take(&line("05:59:59.999")).is_empty());
+        assert_eq!(log.resume().as_deref(), Some("1795500000.000000000"));
+    }
+
+    #[test]
+    fn a_terminals_long_line_comes_in_parts_with_a_time_each() {
+        let mut log = followed(true);
+        let long = "x".repeat(LINE);
+        let stream =
+            format!("2026-11-24T06:32:22.5Z {long}2026-11-24T06:32:22.5Z end\r\n2026-11-24T06:32:23.5Z $ ");
+        let got: Vec<u8> = stream
+            .as_bytes()
+            .chunks(1000)
+            .flat_map(|piece| log.take(piece))
+            .collect();
+        assert_eq!(String::from_utf8(got).unwrap(), format!("{long}end\r\n"));
+        assert_eq!(log.end(), b"$ ");
+    }
+
+    proptest! {
+        #[test]
+        fn pieces_make_no_difference(lines in prop::collection::vec("[a-z ]{0,20}\n", 0..8), cut in 1usize..40) {
+            let stream: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!(" {line}"))).collect();
+            let expected: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!("b=c {line}"))).collect();
+            let mut rewriter = Rewriter::new(style(false, false));
+            let got: Vec<u8> = stream.chunks(cut).flat_map(|piece| rewriter.take(piece)).collect();
+            prop_assert_eq!(got, expected);
+        }
+    }
+}

@@ -1,0 +1,431 @@
+//! Builds the proposal that `skep volume move` shows before it asks: what moves where, how large it is, and what has to stay. Chooses
+//! the targets for `--from`. Also builds the rows of `skep volume moves`. The rules are in `swarm/src/core/moves.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skep_model::inventory::Inventory;
+use skep_model::{MovePhase, Node, NodeState, TaskState, VolumeMove, Word};
+use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
+use skep_orchestrator::volume::local;
+use skep_orchestrator::volume::moves::{Group, Users};
+
+use super::older::is_anonymous;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Proposal {
+    pub from: String,
+    pub from_id: String,
+    pub moves: Vec<Proposed>,
+    pub stays: Vec<Staying>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Proposed {
+    pub volumes: Vec<String>,
+    pub to: String,
+    pub to_id: String,
+    /// `None`: measuring took too long.
+    pub bytes: Option<u64>,
+    /// The bytes that are left on the target after this move and the earlier ones.
+    pub free_after: u64,
+    /// The services that have to stop.
+    pub stopping: Vec<String>,
+    /// The volumes that already have data on the target. That data is retained.
+    pub replaced: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Staying {
+    pub volumes: Vec<String>,
+    pub reason: String,
+}
+
+/// A node that may get volumes.
+pub struct Target<'a> {
+    pub node: &'a Node,
+    pub inventory: Inventory,
+}
+
+impl Target<'_> {
+    fn has_data_in(&self, volume: &str) -> bool {
+        self.inventory
+            .volumes
+            .get(volume)
+            .is_some_and(|held| !held.is_empty)
+    }
+}
+
+/// What the user has asked for.
+pub struct Wish<'a> {
+    /// The volumes to move. Those that are linked to them move, too.
+    pub seeds: &'a [String],
+    /// The id of the target, if the user chose one.
+    pub to: Option<&'a str>,
+    /// The user has named the volume.
+    pub is_named: bool,
+}
+
+/// Why the volume cannot move to any node. `inventory` is what the volume's node reported.
+pub fn failed_precondition(users: &Users, inventory: &Inventory, volume: &str) -> Option<String> {
+    let group = users.group(&[volume.to_string()]);
+    let of_node = |volume: &String| match inventory.volumes.get(volume) {
+        Some(held) => held
+            .failed_precondition
+            .as_ref()
+            .map(|reason| format!("{volume} {reason}")),
+        None => Some(format!("{volume} does not exist on the node")),
+    };
+    match is_anonymous(volume) {
+        true => Some("an anonymous volume belongs to one container".to_string()),
+        false => group
+            .failed_precondition()
+            .or_else(|| group.volumes.iter().find_map(of_node)),
+    }
+}
+
+/// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
+/// Retained data is left out.
+pub fn everything(users: &Users, inventory: &Inventory) -> Vec<String> {
+    let held = inventory.volumes.iter();
+    let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_retained);
+    let mut all = users.volumes();
+    all.extend(unused.map(|(name, _)| name.as_str()));
+    all.into_iter().map(str::to_string).collect()
+}
+
+/// Finds a target for each group of volumes. The target with the most space wins.
+pub fn propose(
+    users: &Users,
+    from: &Node,
+    inventory: &Inventory,
+    wish: &Wish,
+    mut targets: Vec<Target>,
+) -> Proposal {
+    let mut proposal = Proposal {
+        from: node_name(from).to_string(),
+        from_id: from.id.clone(),
+        ..Proposal::default()
+    };
+    let mut placed: Vec<(Group, String)> = Vec::new();
+    let mut seen: BTreeSet<String> = BTreeSet::new();
+    for seed in wish.seeds {
+        if seen.contains(seed) {
+            continue;
+        }
+        let group = users.group(std::slice::from_ref(seed));
+        seen.extend(group.volumes.iter().cloned());
+        let is_doubtful = !wish.is_named && !users.volumes().contains(seed.as_str());
+        let name_collision = targets
+            .iter()
+            .find(|target| is_doubtful && target.has_data_in(seed));
+        let doubt = name_collision.map(|other| {
+            let other = node_name(other.node);
+            format!("no task uses it, and {other} has a volume of the same name. If this is the one that counts, move it by its name")
+        });
+        let chosen = match failed_precondition(users, inventory, seed).or(doubt) {
+            Some(reason) => Err(reason),
+            None => choose(&group, inventory, wish, &placed, &mut targets),
+        };
+        match chosen {
+            Ok(proposed) => {
+                placed.push((group, proposed.to_id.clone()));
+                proposal.moves.push(proposed);
+            }
+            Err(reason) => proposal.stays.push(Staying {
+                volumes: group.volumes.into_iter().collect(),
+                reason,
+            }),
+        }
+    }
+    proposal
+}
+
+fn choose(
+    group: &Group,
+    inventory: &Inventory,
+    wish: &Wish,
+    placed: &[(Group, String)],
+    targets: &mut [Target],
+) -> Result<Proposed, String> {
+    // Volumes without a service may belong to a stack that comes back, so they stay together.
+    let idle = placed.iter().find(|(other, _)| other.services().is_empty());
+    let idle = idle
+        .filter(|_| group.services().is_empty())
+        .map(|(_, to)| to.as_str());
+    let (mut reasons, mut fitting) = (Vec::new(), Vec::new());
+    for target in targets
+        .iter_mut()
+        .filter(|target| wish.to.or(idle).is_none_or(|to| to == target.node.id))
+    {
+        let earlier = placed.iter().filter(|(_, to)| *to == target.node.id);
+        let earlier: Vec<&Group> = earlier.map(|(other, _)| other).collect();
+        let taken = group
+            .volumes
+            .iter()
+            .find(|volume| wish.to.is_none() && target.has_data_in(volume));
+        let taken = taken.map(|volume| {
+            format!(
+                "{} has other data in {volume}: choose that node with --to",
+                node_name(target.node)
+            )
+        });
+        let unschedulable_reason = group.unschedulable_reason(target.node, &earlier).or(taken);
+        match unschedulable_reason.map_or_else(|| space_after(group, inventory, target), Err) {
+            Ok(after) => fitting.push((after, target)),
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    let min_free = |after: &BTreeMap<u64, u64>| after.values().min().copied().unwrap_or(0);
+    let Some((after, target)) = fitting.into_iter().max_by_key(|(after, _)| min_free(after)) else {
+        return Err(if reasons.is_empty() {
+            "there is no other node".to_string()
+        } else {
+            reasons.join("; ")
+        });
+    };
+    let free_after = min_free(&after);
+    target.inventory.free.extend(after);
+    let has_data = |volume: &&String| target.has_data_in(volume);
+    Ok(Proposed {
+        volumes: group.volumes.iter().cloned().collect(),
+        to: node_name(target.node).to_string(),
+        to_id: target.node.id.clone(),
+        bytes: group
+            .volumes
+            .iter()
+            .map(|volume| inventory.volumes.get(volume)?.bytes)
+            .sum(),
+        free_after,
+        stopping: group.running_services().into_iter().map(str::to_string).collect(),
+        replaced: group.volumes.iter().filter(has_data).cloned().collect(),
+    })
+}
+
+/// The free bytes on each of the target's disks that gets a part of the group.
+fn space_after(group: &Group, inventory: &Inventory, target: &Target) -> Result<BTreeMap<u64, u64>, String> {
+    let name = node_name(target.node);
+    let mut after = BTreeMap::new();
+    for volume in &group.volumes {
+        if let Some(reason) = target
+            .inventory
+            .volumes
+            .get(volume)
+            .and_then(|held| held.failed_precondition.as_ref())
+        {
+            return Err(format!("on {name}, {volume} {reason}"));
+        }
+        let disk = target.inventory.disks.get(volume);
+        let disk = *disk.ok_or_else(|| format!("{name} cannot tell how much room it has for {volume}"))?;
+        let free = after
+            .entry(disk)
+            .or_insert(target.inventory.free.get(&disk).copied().unwrap_or(0));
+        let bytes = inventory
+            .volumes
+            .get(volume)
+            .and_then(|held| held.bytes)
+            .unwrap_or(0);
+        let (needs, has) = (bytes.div_ceil(1 << 20), *free >> 20);
+        let lacks = || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
+        *free = free.checked_sub(bytes).ok_or_else(lacks)?;
+    }
+    Ok(after)
+}
+
+/// A row of `skep volume moves`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct MoveRow {
+    pub id: String,
+    pub volumes: Vec<String>,
+    pub services: Vec<String>,
+    pub from: String,
+    pub to: String,
+    pub phase: String,
+    /// The data comes from the target's copy.
+    pub is_failover: bool,
+    /// Why the move failed.
+    pub error: String,
+    /// Both nodes have cleaned up.
+    pub is_finished: bool,
+    /// What the move waits for, apart from the copy itself.
+    pub waits_for: Vec<String>,
+    /// `{node, name}` for each volume with retained data.
+    pub kept: Vec<Value>,
+    pub pass: u32,
+    pub total_bytes: u64,
+    pub done_bytes: u64,
+    pub sent_bytes: u64,
+    pub is_relayed: bool,
+    /// The time from the end of the old tasks until the new tasks could start.
+    pub pause_ms: i64,
+    /// The tasks that do not run again yet after the decision, each with its state.
+    pub starting: Vec<String>,
+}
+
+/// All moves, oldest first.
+pub fn rows(state: &ClusterState) -> Vec<MoveRow> {
+    let mut all: Vec<&VolumeMove> = state.volume_moves.values().map(|of| &**of).collect();
+    all.sort_by_key(|of| (of.meta.created_at, &of.volumes));
+    all.into_iter().map(|of| row(state, of)).collect()
+}
+
+fn row(state: &ClusterState, of: &VolumeMove) -> MoveRow {
+    let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+    let kept = [(from, &of.source), (to, &of.target)].into_iter();
+    let kept = kept.flat_map(|(node, side)| {
+        side.kept
+            .iter()
+            .map(move |name| json!({"node": node, "name": name}))
+    });
+    let waits_for = waits_for(state, of);
+    let has_paused = of.stopped_at != 0 && of.decided_at != 0;
+    MoveRow {
+        id: of.id.clone(),
+        volumes: of.volumes.clone(),
+        services: of.services.clone(),
+        from: from.to_string(),
+        to: to.to_string(),
+        phase: of.phase().word().to_string(),
+        is_failover: of.recovery_point.is_some(),
+        error: of.error.clone(),
+        is_finished: of.phase().is_decided() && waits_for.is_empty(),
+        waits_for,
+        kept: kept.collect(),
+        pass: of.source.pass,
+        total_bytes: of.source.total_bytes,
+        done_bytes: of.source.done_bytes,
+        sent_bytes: of.source.sent_bytes,
+        is_relayed: of.source.is_relayed,
+        pause_ms: if has_paused {
+            (of.decided_at - of.stopped_at) / 1_000_000
+        } else {
+            0
+        },
+        starting: starting(state, of),
+    }
+}
+
+fn waits_for(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
+    match of.phase() {
+        MovePhase::Copying if !of.target.is_ready => {
+            vec![format!(
+                "{} to get ready and pull the images",
+                state.name_of_node(&of.to)
+            )]
+        }
+        MovePhase::Copying if of.source.is_ready => {
+            let jobs = local::writers(state, of).filter(|task| task.job_iteration.is_some());
+            jobs.map(|task| format!("job {} to end", task.service.name))
+                .collect()
+        }
+        MovePhase::Moved | MovePhase::Failed => {
+            let sides = [(&of.from, &of.source), (&of.to, &of.target)].into_iter();
+            let open =
+                sides.filter_map(|(id, side)| Some((state.nodes.get(id).filter(|_| !side.is_done)?, side)));
+            let text = open.map(
+                |(node, side)| match (node_name(node), node.state(), side.error.as_str()) {
+                    (name, NodeState::Down, _) => format!("{name} to come back and clean up"),
+                    (name, _, "") => format!("{name} to clean up"),
+                    (name, _, error) => format!("{name} to clean up ({error})"),
+                },
+            );
+            text.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn starting(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
+    let node_id = match of.phase() {
+        MovePhase::Moved => &of.to,
+        MovePhase::Failed => &of.from,
+        _ => return Vec::new(),
+    };
+    let tasks = state.tasks.values().filter(|task| {
+        let is_starting =
+            is_wanted(task) && task.job_iteration.is_none() && task.status.state() != TaskState::Running;
+        is_starting && task.volume_node == *node_id && local::uses(state, task, &of.volumes)
+    });
+    let text = tasks.map(|task| {
+        let (word, err) = (task.status.state().word(), &task.status.err);
+        format!("{}.{}: {word} {err}", task.service.name, task.slot)
+            .trim_end()
+            .to_string()
+    });
+    text.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::inventory::Held;
+
+    use super::*;
+
+    /// A node with one disk. Each volume has the given size.
+    fn inventory(free: u64, volumes: &[(&str, u64)]) -> Inventory {
+        let held = |bytes| Held {
+            bytes: Some(bytes),
+            ..Held::default()
+        };
+        Inventory {
+            volumes: volumes
+                .iter()
+                .map(|(name, bytes)| (name.to_string(), held(*bytes)))
+                .collect(),
+            disks: ["a", "b", "c"].map(|name| (name.to_string(), 1)).into(),
+            free: [(1, free)].into(),
+        }
+    }
+
+    /// Where the unused volumes go, or why they stay.
+    fn outcome(seeds: &[&str], to: Option<&str>, is_named: bool) -> Vec<String> {
+        let node = |id: &str| Node {
+            id: id.to_string(),
+            ..Node::default()
+        };
+        let (from, small, large) = (node("n1"), node("n2"), node("n3"));
+        let mut state = ClusterState::default();
+        state
+            .nodes
+            .extend([&from, &small, &large].map(|node| (node.id.clone(), node.clone().into())));
+        let targets = vec![
+            Target {
+                node: &small,
+                inventory: inventory(7, &[]),
+            },
+            Target {
+                node: &large,
+                inventory: inventory(10, &[("c", 1)]),
+            },
+        ];
+        let seeds: Vec<String> = seeds.iter().map(|seed| seed.to_string()).collect();
+        let wish = Wish {
+            seeds: &seeds,
+            to,
+            is_named,
+        };
+        let own = inventory(0, &[("a", 6), ("b", 6), ("c", 1)]);
+        let proposal = propose(&Users::on(&state, "n1"), &from, &own, &wish, targets);
+        let moves = proposal.moves.into_iter().map(|one| one.to);
+        moves
+            .chain(proposal.stays.into_iter().map(|staying| staying.reason))
+            .collect()
+    }
+
+    #[test]
+    fn space_is_counted_across_moves_and_unused_volumes_stay_together() {
+        let outcome = outcome(&["a", "b"], None, false);
+        assert!(
+            outcome[0] == "n3" && outcome[1].starts_with("n3 has no room: b needs"),
+            "{outcome:?}"
+        );
+    }
+
+    #[test]
+    fn only_the_user_lets_a_volume_replace_one_of_the_same_name() {
+        assert!(outcome(&["c"], Some("n2"), false)[0].contains("n3 has a volume of the same name"));
+        assert_eq!(outcome(&["c"], None, true), ["n2"]);
+        assert_eq!(outcome(&["c"], Some("n3"), true), ["n3"]);
+    }
+}

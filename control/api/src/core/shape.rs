@@ -1,0 +1,65 @@
+//! Builds the JSON that `ls` and `inspect` show. Each kind of object has a file in `shape/`. This file has only the shared parts:
+//! times, `Version`, `CreatedAt` and `UpdatedAt`.
+//!
+//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_model`]. Empty members are
+//! omitted where the Go structs omit them, because tools compare what they get with what they sent.
+
+pub mod cluster;
+pub mod ingress;
+pub mod members;
+pub mod network;
+pub mod node;
+pub mod payload;
+pub mod service;
+pub mod task;
+
+use serde::Serialize;
+
+pub use skep_model::json::{Labels, is_empty};
+use skep_model::{Meta, Timestamp};
+
+/// RFC 3339 with as many digits of nanoseconds as there are, as Go prints times.
+pub fn time(at: Timestamp) -> String {
+    match jiff::Timestamp::from_nanosecond(i128::from(at)) {
+        Ok(time) if at != 0 => time.to_string(),
+        _ => "0001-01-01T00:00:00Z".to_string(),
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct VersionShape {
+    #[serde(skip_serializing_if = "is_empty")]
+    pub index: u64,
+}
+
+/// `Version`, `CreatedAt` and `UpdatedAt` of every object.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct MetaShape {
+    pub version: VersionShape,
+    pub created_at: String,
+    pub updated_at: String,
+}
+
+impl From<&Meta> for MetaShape {
+    fn from(meta: &Meta) -> MetaShape {
+        MetaShape {
+            version: VersionShape { index: meta.version },
+            created_at: time(meta.created_at),
+            updated_at: time(meta.updated_at),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_read_as_in_go() {
+        assert_eq!(time(1_700_000_000_123_450_000), "2023-11-14T22:13:20.12345Z");
+        assert_eq!(time(1_700_000_000_000_000_000), "2023-11-14T22:13:20Z");
+        assert_eq!(time(0), "0001-01-01T00:00:00Z");
+    }
+}

@@ -1,0 +1,130 @@
+//! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and update status.
+//! `swarm/src/core/overview.rs` counts the tasks for the REPLICAS column.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use skep_model::{CronStatus, PortConfig, ServiceSpec};
+use skep_orchestrator::overview::ServiceStatus;
+use skep_orchestrator::state::{is_job, is_vip_mode, networks_of};
+
+use super::{MetaShape, VersionShape, is_empty, time};
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceShape<'a> {
+    #[serde(rename = "ID")]
+    pub id: String,
+    #[serde(flatten)]
+    pub meta: MetaShape,
+    pub spec: Cow<'a, ServiceSpec>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_spec: Option<&'a ServiceSpec>,
+    pub endpoint: Endpoint,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub update_status: Option<UpdateStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_status: Option<ServiceStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_status: Option<JobStatus>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct JobStatus {
+    job_iteration: VersionShape,
+    last_execution: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Endpoint {
+    spec: Value,
+    #[serde(skip_serializing_if = "is_empty")]
+    ports: Vec<PortConfig>,
+    #[serde(rename = "VirtualIPs", skip_serializing_if = "is_empty")]
+    virtual_ips: Vec<VirtualIp>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct VirtualIp {
+    #[serde(rename = "NetworkID")]
+    network_id: String,
+    /// CIDR text.
+    #[serde(rename = "Addr")]
+    address: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct UpdateStatus {
+    #[serde(skip_serializing_if = "is_empty")]
+    state: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    completed_at: Option<String>,
+    #[serde(skip_serializing_if = "is_empty")]
+    message: String,
+}
+
+impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
+    fn from(service: &'a skep_model::Service) -> ServiceShape<'a> {
+        // What has neither a port nor a virtual address has no endpoint that could be allocated (swarmkit
+        // manager/allocator/network.go): Swarm shows an empty one, whatever its mode.
+        let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
+        let allocated = !service.ports.is_empty() || has_vips;
+        ServiceShape {
+            id: service.id.clone(),
+            meta: MetaShape::from(&service.meta),
+            spec: Cow::Borrowed(&service.spec),
+            previous_spec: service.previous_spec.as_ref(),
+            endpoint: Endpoint {
+                spec: match service.spec.endpoint.as_ref().filter(|_| allocated) {
+                    Some(spec) => json!(spec),
+                    None => json!({}),
+                },
+                ports: service.ports.clone(),
+                virtual_ips: service
+                    .vips
+                    .iter()
+                    .map(|vip| VirtualIp {
+                        network_id: vip.network_id.clone(),
+                        address: vip.address.to_string(),
+                    })
+                    .collect(),
+            },
+            update_status: match &service.cron {
+                Some(cron) => Some(scheduled(service, cron)),
+                None => service.update_status.as_ref().map(|status| UpdateStatus {
+                    state: status.state.clone(),
+                    started_at: status.started_at.map(time),
+                    completed_at: status.completed_at.map(time),
+                    message: status.message.clone(),
+                }),
+            },
+            service_status: None,
+            job_status: service
+                .job
+                .filter(|_| is_job(&service.spec))
+                .map(|job| JobStatus {
+                    job_iteration: VersionShape { index: job.iteration },
+                    last_execution: time(job.last_execution),
+                }),
+        }
+    }
+}
+
+/// Of a service that runs by a schedule. The docker CLI waits until a new service runs or a job is done, unless its update is
+/// complete: it would wait until the next run.
+fn scheduled(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
+    let since = time(service.meta.created_at);
+    let runs = cron.running().next().map_or("does not run now", |_| "runs now");
+    UpdateStatus {
+        state: "completed".to_string(),
+        started_at: Some(since.clone()),
+        completed_at: Some(since),
+        message: format!("it runs by its schedule, and {runs}"),
+    }
+}

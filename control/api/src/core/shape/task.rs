@@ -1,0 +1,165 @@
+//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports and networks. If the task
+//! left data in local volumes on another node, the message names that node.
+
+use serde::Serialize;
+use skep_model::{GenericResource, PortConfig, TaskSpec, TaskState, Word};
+use skep_orchestrator::state::{ClusterState, node_name};
+
+use super::network::SwarmNetwork;
+use super::{Labels, MetaShape, VersionShape, is_empty, time};
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TaskShape {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(flatten)]
+    meta: MetaShape,
+    labels: Labels,
+    spec: TaskSpec,
+    #[serde(rename = "ServiceID", skip_serializing_if = "is_empty")]
+    service_id: String,
+    #[serde(skip_serializing_if = "is_empty")]
+    slot: u64,
+    #[serde(rename = "NodeID", skip_serializing_if = "is_empty")]
+    node_id: String,
+    status: TaskStatus,
+    desired_state: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    networks_attachments: Vec<NetworkAttachment>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job_iteration: Option<VersionShape>,
+    #[serde(rename = "GenericResources", skip_serializing_if = "is_empty")]
+    generic: Vec<GenericResource>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TaskStatus {
+    timestamp: String,
+    state: &'static str,
+    #[serde(skip_serializing_if = "is_empty")]
+    message: String,
+    #[serde(skip_serializing_if = "is_empty")]
+    err: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    container_status: Option<ContainerStatus>,
+    port_status: PortStatus,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct ContainerStatus {
+    #[serde(rename = "ContainerID")]
+    container_id: String,
+    #[serde(rename = "PID")]
+    pid: i64,
+    #[serde(rename = "ExitCode")]
+    exit_code: i64,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct PortStatus {
+    #[serde(skip_serializing_if = "is_empty")]
+    ports: Vec<PortConfig>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NetworkAttachment {
+    network: SwarmNetwork,
+    #[serde(skip_serializing_if = "is_empty")]
+    addresses: Vec<String>,
+}
+
+/// Words that the filter `desired-state` takes (`allocated` exists in the API only).
+pub fn is_task_state(text: &str) -> bool {
+    text == "allocated" || TaskState::WORDS.iter().any(|(_, word)| *word == text)
+}
+
+/// An attachment whose network is gone meanwhile is left out.
+pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
+    let attachments = task.networks.iter().filter_map(|attachment| {
+        let id = &attachment.network_id;
+        let network = match state.networks.get(id) {
+            Some(network) => SwarmNetwork::from(network.as_ref()),
+            None => SwarmNetwork::from(&skep_model::predefined(id)?),
+        };
+        Some(NetworkAttachment {
+            network,
+            addresses: attachment.addresses.iter().map(ToString::to_string).collect(),
+        })
+    });
+    TaskShape {
+        id: task.id.clone(),
+        meta: MetaShape::from(&task.meta),
+        labels: Labels::new(),
+        // Of a service Swarm shows the runtime, of a task it does not (moby daemon/cluster/convert/task.go).
+        spec: TaskSpec {
+            runtime: String::new(),
+            ..TaskSpec::clone(&task.spec)
+        },
+        service_id: task.service_id.clone(),
+        slot: task.slot,
+        node_id: task.node_id.clone(),
+        status: TaskStatus {
+            timestamp: time(task.status.timestamp),
+            state: task.status.state().word(),
+            message: message(state, task),
+            err: task.status.err.clone(),
+            container_status: container_status(&task.status),
+            port_status: PortStatus {
+                ports: task.status.ports.clone(),
+            },
+        },
+        desired_state: task.desired_state().word(),
+        networks_attachments: attachments.collect(),
+        job_iteration: task.job_iteration.map(|index| VersionShape { index }),
+        generic: task.generic.clone(),
+    }
+}
+
+/// A rejected task has an empty status, as in Swarm: Ansible's `docker_swarm_info` fails on a task without one.
+fn container_status(status: &skep_model::TaskStatus) -> Option<ContainerStatus> {
+    let empty = (status.state() == TaskState::Rejected).then(skep_model::ContainerStatus::default);
+    let container = status.container.clone().or(empty)?;
+    Some(ContainerStatus {
+        container_id: container.container_id,
+        pid: container.pid,
+        exit_code: container.exit_code.unwrap_or(0),
+    })
+}
+
+/// Of a task that left the data of its local volumes behind, it says so.
+fn message(state: &ClusterState, task: &skep_model::Task) -> String {
+    let message = &task.status.message;
+    if task.node_id.is_empty() || task.volume_node.is_empty() || task.volume_node == task.node_id {
+        return message.clone();
+    }
+    let left = state
+        .nodes
+        .get(&task.volume_node)
+        .map_or("a node that was removed", |node| node_name(node));
+    format!("{message} (the data of its local volumes is on {left}, which the task left)")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_task_has_an_empty_container_status() {
+        let shown = |state: TaskState| {
+            let mut task = skep_model::Task::default();
+            task.status.state = state as i32;
+            json!(task_shape(&ClusterState::default(), &task))["Status"]["ContainerStatus"].clone()
+        };
+        assert_eq!(
+            shown(TaskState::Rejected),
+            json!({"ContainerID": "", "PID": 0, "ExitCode": 0})
+        );
+        assert_eq!(shown(TaskState::Pending), Value::Null);
+    }
+}

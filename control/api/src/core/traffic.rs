@@ -1,0 +1,181 @@
+//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `api/flows.rs` collects the flows.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use skep_model::Flow;
+
+use super::load::coarse;
+use super::objects::{Objects, changes, objects};
+
+/// Pairs of services. Further ones are left out.
+const EDGES: usize = 2000;
+/// After so many looks without a packet, a pair is gone: one that talks now and then does not flicker.
+const SILENCE: u32 = 3;
+/// Binary digits of what is told: steps of a tenth.
+const DIGITS: u32 = 3;
+
+/// Who talked to whom in the last seconds.
+#[derive(Default)]
+pub struct Traffic(BTreeMap<(String, String), Edge>);
+
+#[derive(Default)]
+struct Edge {
+    /// Since the last look.
+    bytes: u64,
+    /// Since the last look: packets by reason.
+    dropped: BTreeMap<String, u64>,
+    mean_bytes: u64,
+    mean_dropped: u64,
+    /// Why packets were dropped last.
+    reason: String,
+    /// Looks without a packet.
+    silent: u32,
+}
+
+impl Traffic {
+    /// Lines of `GET /skep/flows`.
+    pub fn add(&mut self, lines: &[u8]) {
+        let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        for flow in lines.filter_map(|line| serde_json::from_slice(line).ok()) {
+            self.count(flow);
+        }
+    }
+
+    fn count(&mut self, flow: Flow) {
+        if !counts(&flow) {
+            return;
+        }
+        let ends = (flow.from.service, flow.to.service);
+        if self.0.len() >= EDGES && !self.0.contains_key(&ends) {
+            return;
+        }
+        let edge = self.0.entry(ends).or_default();
+        edge.silent = 0;
+        // Other nodes send these numbers, so they may have any size.
+        edge.bytes = edge.bytes.saturating_add(flow.bytes);
+        if !flow.dropped.is_empty() {
+            let packets = edge.dropped.entry(flow.dropped).or_default();
+            *packets = packets.saturating_add(flow.packets);
+        }
+    }
+
+    /// Once a second: what is to be told now. `told`: the last one of these.
+    pub fn look(&mut self, told: &Objects) -> Objects {
+        self.0.retain(|_, edge| edge.silent < SILENCE);
+        let edges = self.0.iter_mut().map(|((from, to), edge)| {
+            edge.settle();
+            let value = json!({
+                "from": from,
+                "to": to,
+                "bytes": coarse(edge.mean_bytes, DIGITS),
+                "dropped": coarse(edge.mean_dropped, DIGITS),
+                "reason": edge.reason,
+            });
+            (format!("{from}>{to}"), value)
+        });
+        objects(Some(told), edges)
+    }
+}
+
+impl Edge {
+    fn settle(&mut self) {
+        let dropped = std::mem::take(&mut self.dropped);
+        self.mean_bytes = mean(self.mean_bytes, std::mem::take(&mut self.bytes));
+        self.mean_dropped = mean(
+            self.mean_dropped,
+            dropped.values().copied().fold(0, u64::saturating_add),
+        );
+        let worst = dropped.into_iter().max_by_key(|(_, packets)| *packets);
+        match worst {
+            Some((reason, _)) => self.reason = reason,
+            None if self.mean_dropped == 0 => self.reason.clear(),
+            None => {}
+        }
+        self.silent += 1;
+    }
+}
+
+/// Follows within some seconds; what is new counts at once.
+fn mean(old: u64, new: u64) -> u64 {
+    match old {
+        0 => new,
+        _ => old.saturating_mul(3).saturating_add(new) / 4,
+    }
+}
+
+/// The event for whoever knows `old`. `None`: nothing has changed.
+pub fn change(old: &Objects, new: &Objects) -> Option<String> {
+    let mut text = String::from("{");
+    changes(&mut text, "edges", old, new);
+    let has_changed = text.len() > 1;
+    text.push('}');
+    has_changed.then_some(text)
+}
+
+/// Packets from node to node are seen twice: they count where they come from, and those from outside where they arrive.
+fn counts(flow: &Flow) -> bool {
+    let mut ends = [&flow.from.node, &flow.to.node].into_iter();
+    let place = ends.find(|node| !node.is_empty());
+    !flow.dropped.is_empty() || place.is_none_or(|place| *place == flow.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_count_once() {
+        let line = |node: &str, from: &str, dropped: &str| {
+            let from = json!({"service": from, "node": if from.is_empty() { "" } else { "n1" }});
+            let to = json!({"service": "db", "node": "n2"});
+            json!({"node": node, "from": from, "to": to, "packets": 2, "bytes": 100, "dropped": dropped})
+                .to_string()
+        };
+        let mut traffic = Traffic::default();
+        let lines = [
+            line("n1", "web", ""),
+            line("n2", "web", ""),
+            line("n1", "", ""),
+            line("n2", "", ""),
+            line("n2", "web", "Invalid"),
+            "no JSON".to_string(),
+        ];
+        let none = Objects::new();
+        traffic.add(lines.join("\n").as_bytes());
+        let told = traffic.look(&none);
+        let event: serde_json::Value = serde_json::from_str(&change(&none, &told).unwrap()).unwrap();
+        assert_eq!(
+            event["edges"],
+            json!({
+                ">db": {"from": "", "to": "db", "bytes": 96, "dropped": 0, "reason": ""},
+                "web>db": {"from": "web", "to": "db", "bytes": 192, "dropped": 2, "reason": "Invalid"},
+            })
+        );
+    }
+
+    #[test]
+    fn steady_traffic_is_told_once() {
+        let flow = json!({"node": "n1", "from": {"service": "web", "node": "n1"}, "to": {"service": "db", "node": "n2"}, "packets": 9, "bytes": 5000, "dropped": ""});
+        let flow = flow.to_string();
+        let mut traffic = Traffic::default();
+        traffic.add(flow.as_bytes());
+        let first = traffic.look(&Objects::new());
+        traffic.add(flow.as_bytes());
+        let second = traffic.look(&first);
+        assert_eq!(change(&first, &second), None);
+        let ended = (0..SILENCE).fold(second, |told, _| traffic.look(&told));
+        assert_eq!(ended.len(), 0);
+    }
+
+    #[test]
+    fn the_largest_counts_do_not_overflow() {
+        let flow = |dropped| json!({"node": "n1", "from": {"service": "web", "node": "n1"}, "to": {"service": "db", "node": "n2"}, "packets": u64::MAX, "bytes": u64::MAX, "dropped": dropped});
+        let lines = ["Invalid", "Invalid", "Other"].map(|dropped| flow(dropped).to_string());
+        let mut traffic = Traffic::default();
+        for _ in 0..2 {
+            traffic.add(lines.join("\n").as_bytes());
+            assert_eq!(traffic.look(&Objects::new()).len(), 1);
+        }
+    }
+}

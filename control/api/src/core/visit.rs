@@ -1,0 +1,303 @@
+//! Rules for requests about task containers on other nodes. Resolves names such as `web.3` to a container, decides which requests this
+//! node may send, and builds a `docker events` entry for each request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_model::{Items, Task, TaskState, Timestamp};
+use skep_orchestrator::state::{ClusterState, is_wanted};
+
+use super::change::Event;
+
+/// As many digits as `docker ps` shows. Shorter ones could be a container's name, such as `cafe`, which scripts stop on every host.
+const ID_DIGITS: usize = 12;
+/// Of the ids of tasks and nodes.
+const SWARM_ID: usize = 25;
+
+/// Whether it is an id of a container, whole or as `docker ps` shows it.
+pub fn is_container_id(reference: &str) -> bool {
+    reference.len() >= ID_DIGITS && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether it has the form `service.slot` or `service.node`, with or without the task's id behind it.
+pub fn is_task_name(reference: &str) -> bool {
+    let mut parts = reference.split('.').skip(1);
+    let is_place = |place: &str| {
+        let is_slot = !place.is_empty() && place.bytes().all(|byte| byte.is_ascii_digit());
+        is_slot || place.len() == SWARM_ID
+    };
+    parts.next().is_some_and(is_place) && parts.next().is_none_or(|id| id.len() == SWARM_ID)
+}
+
+/// Whether a task's name, with or without its id, is `reference`.
+fn is_named(reference: &str, service: &str, place: &str, id: &str) -> bool {
+    let rest = reference
+        .strip_prefix(service)
+        .and_then(|rest| rest.strip_prefix('.'));
+    let rest = rest.and_then(|rest| rest.strip_prefix(place));
+    rest.is_some_and(|rest| rest.is_empty() || rest.strip_prefix('.') == Some(id))
+}
+
+pub fn container_of(task: &Task) -> &str {
+    let container = task.status.container.as_ref();
+    container.map_or("", |container| &container.container_id)
+}
+
+/// The task whose container is meant. Of several in one place it is the newest that runs, else the newest.
+pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
+    let mut tasks = state.tasks.values();
+    if is_container_id(reference) {
+        return tasks.find(|task| container_of(task).starts_with(reference));
+    }
+    let named = tasks.filter(|task| match task.slot {
+        0 => is_named(reference, &task.service.name, &task.node_id, &task.id),
+        slot => is_named(reference, &task.service.name, &slot.to_string(), &task.id),
+    });
+    named.max_by_key(|task| {
+        let runs = task.status.state() == TaskState::Running;
+        (runs, !container_of(task).is_empty(), task.meta.created_at)
+    })
+}
+
+/// The task that `skep forward` leads to: that of a name or id, or one of a service that runs, if possible on the node that was asked.
+///
+/// # Errors
+/// Why there is none, for users.
+pub fn forwarded<'a>(
+    state: &'a ClusterState,
+    reference: &str,
+    own_id: &str,
+) -> Result<&'a Arc<Task>, String> {
+    let runs =
+        |task: &&Arc<Task>| task.status.state() == TaskState::Running && !container_of(task).is_empty();
+    let Some(service) = state.service_named(reference) else {
+        let is_task = is_task_name(reference) || is_container_id(reference);
+        let task = task_of(state, reference).filter(|_| is_task);
+        let task = task.ok_or_else(|| format!("there is no service or task {reference}"))?;
+        let stopped = || format!("{reference} does not run: skep explain {reference}");
+        return Some(task).filter(runs).ok_or_else(stopped);
+    };
+    let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
+    // The same one each time, as long as it runs.
+    let best = tasks
+        .filter(runs)
+        .min_by_key(|task| (!is_wanted(task), task.node_id != own_id, task.slot, &task.id));
+    best.ok_or_else(|| format!("service {reference} has no task that runs: skep explain {reference}"))
+}
+
+/// The same among a node's own tasks: the name of its container.
+pub fn own_name(items: &Items, node_id: &str, reference: &str) -> Option<String> {
+    let tasks = items.tasks.values().filter(|task| {
+        let place = task.place(node_id);
+        is_named(reference, &task.service.name, &place, &task.id)
+    });
+    let found = tasks.max_by_key(|task| {
+        (
+            task.observed_state == TaskState::Running as i32,
+            !task.is_leaving(),
+        )
+    });
+    found.map(|task| task.name(node_id))
+}
+
+/// Whether a request about a container is answered for clients on other nodes. `action`: what stands behind the container's id.
+pub fn is_allowed(method: &str, action: &[&str]) -> bool {
+    matches!(
+        (method, action),
+        (
+            "GET",
+            ["json" | "logs" | "top" | "stats" | "changes" | "export"] | ["attach", "ws"]
+        ) | ("GET" | "HEAD" | "PUT", ["archive"])
+            | (
+                "POST",
+                ["exec" | "attach" | "resize" | "wait" | "stop" | "kill" | "restart" | "pause" | "unpause"]
+            )
+    )
+}
+
+/// Whether a node answers a manager's request that is about no container: what it says of itself, and its volumes.
+pub fn is_of_node(method: &str, path: &[&str]) -> bool {
+    matches!(
+        (method, path),
+        (
+            "GET",
+            ["skep", "measure" | "flow"]
+                | ["skep", "dns", "answering"]
+                | ["skep", "inventory", _]
+                | ["volumes"]
+        ) | ("GET" | "DELETE", ["volumes", _])
+    )
+}
+
+/// Why any other request is refused.
+pub fn refusal(method: &str, task: &str, node: &str) -> String {
+    let reason = match method {
+        "DELETE" => {
+            "the swarm removes its container by itself. 'docker service scale' and 'docker service rm' end tasks"
+        }
+        _ => "this can only be done there",
+    };
+    format!("{task} is a task on node {node}: {reason}")
+}
+
+/// One use of a container from another node.
+pub struct Access {
+    pub container_id: String,
+    /// The task's name.
+    pub name: String,
+    /// Where the container is.
+    pub node: String,
+    /// The manager that was asked.
+    pub from: String,
+    /// Of the user who asked it, if known.
+    pub uid: Option<u32>,
+    /// Last part of the request's path.
+    pub request: String,
+    /// What is run there; empty if nothing is.
+    pub command: String,
+}
+
+impl Access {
+    pub fn event(self, at: Timestamp) -> Event {
+        let uid = self.uid.map_or_else(String::new, |uid| uid.to_string());
+        let attributes = [
+            ("name", self.name),
+            ("node", self.node),
+            ("from", self.from),
+            ("uid", uid),
+            ("request", self.request),
+            ("command", self.command),
+        ];
+        let given = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+        Event {
+            kind: "container",
+            action: "access",
+            id: self.container_id,
+            attributes: given
+                .map(|(key, value)| (key.to_string(), value))
+                .collect::<BTreeMap<_, _>>(),
+            at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{ContainerStatus, Service, ServiceSpec, TaskItem};
+
+    use super::*;
+
+    const NODE: &str = "nodeaaaaaaaaaaaaaaaaaaaaa";
+    const ID: &str = "taskaaaaaaaaaaaaaaaaaaaaa";
+
+    fn task(id: &str, slot: u64, state: TaskState, created_at: i64, container: &str) -> Arc<Task> {
+        let mut task = Task {
+            id: id.to_string(),
+            slot,
+            node_id: NODE.to_string(),
+            ..Task::default()
+        };
+        task.service.name = "web".to_string();
+        task.meta.created_at = created_at;
+        task.status.state = state.into();
+        task.status.container = Some(ContainerStatus {
+            container_id: container.to_string(),
+            ..ContainerStatus::default()
+        });
+        Arc::new(task)
+    }
+
+    fn found(state: &ClusterState, reference: &str) -> Option<String> {
+        task_of(state, reference).map(|task| task.id.clone())
+    }
+
+    #[test]
+    fn a_place_means_the_newest_task_that_runs() {
+        let mut state = ClusterState::default();
+        for task in [
+            task("old", 1, TaskState::Shutdown, 1, "0123456789abcd"),
+            task("runs", 1, TaskState::Running, 2, "1123456789abcd"),
+            task("next", 1, TaskState::Preparing, 3, ""),
+            task("eleven", 11, TaskState::Running, 4, "2123456789abcd"),
+            task("global", 0, TaskState::Running, 5, "3123456789abcd"),
+        ] {
+            state.tasks.insert(task.id.clone(), task);
+        }
+        for (reference, wanted) in [
+            ("web.1", Some("runs")),
+            ("web.1.old", Some("old")),
+            ("web.1.global", None),
+            ("web.11", Some("eleven")),
+            ("web", None),
+            ("we.1", None),
+            ("web.2", None),
+            (&format!("web.{NODE}"), Some("global")),
+            (&format!("web.{NODE}.global"), Some("global")),
+            ("0123456789ab", Some("old")),
+            ("0123456789ac", None),
+        ] {
+            assert_eq!(found(&state, reference).as_deref(), wanted, "{reference}");
+        }
+    }
+
+    #[test]
+    fn ports_of_a_service_lead_to_a_task_that_runs() {
+        let mut state = ClusterState::default();
+        let to = |state: &ClusterState, reference: &str, own: &str| {
+            forwarded(state, reference, own).map(|task| task.id.clone())
+        };
+        let service = Service {
+            id: "s".to_string(),
+            spec: ServiceSpec {
+                name: "web".to_string(),
+                ..ServiceSpec::default()
+            },
+            ..Service::default()
+        };
+        state.services.insert("s".to_string(), Arc::new(service));
+        assert!(to(&state, "web", "").unwrap_err().contains("no task that runs"));
+        for (id, slot, runs, node) in [("a", 1, false, "n1"), ("b", 2, true, "n2"), ("c", 3, true, "n1")] {
+            let state_of = if runs {
+                TaskState::Running
+            } else {
+                TaskState::Failed
+            };
+            let mut task = Task::clone(&task(id, slot, state_of, 1, "0123456789abcd"));
+            task.service_id = "s".to_string();
+            task.node_id = node.to_string();
+            state.tasks.insert(id.to_string(), Arc::new(task));
+        }
+        assert_eq!(to(&state, "web", "n1").as_deref(), Ok("c"));
+        assert_eq!(to(&state, "web", "n3").as_deref(), Ok("b"));
+        assert_eq!(to(&state, "web.3", "n3").as_deref(), Ok("c"));
+        assert!(to(&state, "web.1", "n1").unwrap_err().contains("does not run"));
+        assert!(
+            to(&state, "shop", "n1")
+                .unwrap_err()
+                .contains("no service or task shop")
+        );
+    }
+
+    #[test]
+    fn a_worker_knows_its_own() {
+        let mut task = TaskItem {
+            id: ID.to_string(),
+            slot: 3,
+            ..TaskItem::default()
+        };
+        task.service.name = "web".to_string();
+        let items = Items::of(task);
+        assert_eq!(own_name(&items, NODE, "web.3"), Some(format!("web.3.{ID}")));
+        assert_eq!(own_name(&items, NODE, "web.2"), None);
+    }
+
+    #[test]
+    fn names_of_other_containers_are_left_alone() {
+        for name in ["db", "cafe", "my.app", "my.app.1", "json", "web.", "a.1.b"] {
+            assert!(!is_task_name(name) && !is_container_id(name), "{name}");
+        }
+        for name in ["web.1", &format!("web.{NODE}"), &format!("web.1.{ID}")] {
+            assert!(is_task_name(name), "{name}");
+        }
+    }
+}

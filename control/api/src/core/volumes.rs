@@ -1,0 +1,187 @@
+//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use the volume on that node,
+//! its copy, its last backup, and why it cannot be moved. Also builds the `docker events` entry for the removal of a volume on another node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use skep_model::inventory::Inventory;
+use skep_model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::volume::backups::due;
+use skep_orchestrator::volume::backups::policy::Policy;
+use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_orchestrator::volume::local;
+use skep_orchestrator::volume::moves::Users;
+use skep_orchestrator::volume::replication::policy::{self, ConsistencyGroup};
+
+use super::change::Event;
+use super::moves::failed_precondition;
+
+/// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not measure its volumes.
+pub fn rows(
+    state: &ClusterState,
+    node: &Node,
+    users: &Users,
+    listed: &Value,
+    inventory: Option<&Inventory>,
+) -> Vec<Value> {
+    let used = users.volumes().into_iter().filter(|volume| is_folder(volume));
+    let mut all: Vec<Value> = used
+        .map(|path| json!({"Name": path, "Driver": "folder"}))
+        .collect();
+    all.extend(listed["Volumes"].as_array().into_iter().flatten().cloned());
+    all.sort_by(|one, other| one["Name"].as_str().cmp(&other["Name"].as_str()));
+    let policy = Policy::of(state, &node.id);
+    let groups = policy::on(state, &node.id);
+    let row = |volume: &Value| {
+        let name = volume["Name"].as_str().unwrap_or("");
+        let held = inventory.and_then(|inventory| inventory.volumes.get(name));
+        let mut services = running_services(state, node, name);
+        services.extend(users.services_of(name));
+        let mut moves = state.volume_moves.values();
+        let moving = moves.find(|of| {
+            !of.phase().is_decided()
+                && of.involves(&node.id)
+                && of.volumes.iter().any(|volume| volume == name)
+        });
+        let record = local::record(state, &node.id, name);
+        let saved = record
+            .and_then(|record| record.backup.as_ref())
+            .filter(|_| !is_elsewhere(volume));
+        let group = groups
+            .iter()
+            .find(|group| group.volumes.iter().any(|volume| volume == name));
+        json!({
+            "copy": copy(state, group.filter(|_| !is_elsewhere(volume))),
+            "backup_at": saved.map(|backup| backup.at / SECOND),
+            "backup_error": record.map(|record| &record.backup_error).filter(|error| !error.is_empty()),
+            "not_covered": not_covered(state, &policy, volume),
+            "node": node_name(node),
+            "name": name,
+            "driver": volume["Driver"],
+            "created": volume["CreatedAt"],
+            "services": services,
+            "bytes": held.and_then(|held| held.bytes),
+            "is_retained": held.is_some_and(|held| held.is_retained),
+            "failed_precondition": inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
+            "moving_to": moving.map(|of| state.name_of_node(&of.to)),
+        })
+    };
+    all.iter().map(row).collect()
+}
+
+/// The volume's copy on another node, or why it has none. Times are in seconds.
+fn copy(state: &ClusterState, group: Option<&ConsistencyGroup>) -> Value {
+    let Some(group) = group else { return Value::Null };
+    let reason = group
+        .settings
+        .as_ref()
+        .err()
+        .map(|left_out| left_out.reason.clone());
+    let Some(copy) = group.best_standby(state) else {
+        return json!({"trouble": group.why_no_standby()});
+    };
+    json!({
+        "node": state.name_of_node(&copy.to),
+        "at": copy.is_complete().then_some(copy.standby.at / SECOND),
+        "every": copy.every / SECOND,
+        "real_interval": copy.real_interval / SECOND,
+        "trouble": reason.or_else(|| policy::trouble(state, copy)),
+    })
+}
+
+fn is_elsewhere(volume: &Value) -> bool {
+    let has_options = volume["Options"]
+        .as_object()
+        .is_some_and(|options| !options.is_empty());
+    has_options || volume["Driver"] != "local" && volume["Driver"] != "folder"
+}
+
+/// Why the volume gets no scheduled backups.
+fn not_covered<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> Option<&'a str> {
+    let name = volume["Name"].as_str().unwrap_or("");
+    if is_elsewhere(volume) {
+        return Some("its data is not on the node");
+    }
+    match (policy.group_of(name), policy.left_out.get(name)) {
+        (_, Some(reason)) => Some(reason),
+        (None, None) => Some("no task uses it"),
+        (Some(_), _) if state.backup_repository.is_none() => {
+            Some("the swarm has no backup repository ('skep volume repository')")
+        }
+        (Some(group), _) => due::schedules(state, group)
+            .is_empty()
+            .then_some("the schedule is off"),
+    }
+}
+
+/// The services whose tasks on the node mount the volume, whatever its driver is.
+fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> BTreeSet<&'a str> {
+    let tasks = state.tasks.values().filter(|task| task.node_id == node.id);
+    let users = tasks.filter(|task| task.status.state() <= TaskState::Running && mounts(task, volume));
+    users.map(|task| task.service.name.as_str()).collect()
+}
+
+/// What the manager that was asked tells of it; the volume's node has the Engine's own event. `uid`: of the user who asked, if known.
+pub fn removal(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
+    let mut attributes = BTreeMap::from([
+        ("node".to_string(), node_name(node).to_string()),
+        ("request".to_string(), "rm".to_string()),
+    ]);
+    if let Some(uid) = uid {
+        attributes.insert("uid".to_string(), uid.to_string());
+    }
+    Event {
+        kind: "volume",
+        action: "access",
+        id: volume.to_string(),
+        attributes,
+        at,
+    }
+}
+
+fn mounts(task: &Task, volume: &str) -> bool {
+    let mut mounts = task.spec.container.mounts.iter();
+    mounts.any(|mount| mount.kind() == MountKind::Volume && mount.source == volume)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::Mount;
+
+    use super::*;
+
+    #[test]
+    fn services_use_what_their_tasks_mount_on_this_node() {
+        let mut state = ClusterState::default();
+        let places = [
+            ("db", "one", TaskState::Running),
+            ("old", "one", TaskState::Shutdown),
+            ("copy", "two", TaskState::Running),
+        ];
+        for (name, node, task_state) in places {
+            let mut task = Task {
+                id: name.to_string(),
+                node_id: node.to_string(),
+                ..Task::default()
+            };
+            task.service.name = name.to_string();
+            task.status.state = task_state as i32;
+            task.spec.container.mounts = vec![Mount {
+                kind: MountKind::Volume as i32,
+                source: "data".to_string(),
+                ..Mount::default()
+            }];
+            state.tasks.insert(name.to_string(), Arc::new(task));
+        }
+        let node = Node {
+            id: "one".to_string(),
+            ..Node::default()
+        };
+        let services = |name: &str| json!(running_services(&state, &node, name));
+        assert_eq!(services("data"), json!(["db"]));
+        assert_eq!(services("other"), json!([]));
+    }
+}

@@ -1,0 +1,150 @@
+//! Serves `/skep/cron` for `skep cron`. Lists scheduled services and their runs, starts manual runs, and turns support for
+//! swarm-cronjob labels on or off. `swarm/src/core/cron.rs` interprets the labels, and `swarm/src/core/apply/cron.rs` checks the
+//! changes.
+
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use skep_model::*;
+use skep_orchestrator::cron::schedule::find_zone;
+use skep_orchestrator::cron::{ADOPTS, Settings, TIMEZONE, asked, settings, swarm_labels};
+use skep_orchestrator::state::ClusterState;
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, fail, look_up, manager, ok, read_own_json};
+use crate::core::find;
+use crate::events::now;
+use crate::swarm::set_labels;
+
+const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
+
+/// `GET /skep/cron`
+pub async fn list(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let now = now();
+    let services = state.services.values();
+    let services = services.filter_map(|service| {
+        let status = service.cron.as_ref()?;
+        Some(one(&state, service, status, now))
+    });
+    let labels = swarm_labels(&state);
+    ok(&json!({
+        "reads_swarm_cronjob": labels.contains_key(ADOPTS),
+        "timezone": labels.get(TIMEZONE).map_or("UTC", String::as_str),
+        "services": services.collect::<Vec<_>>(),
+    }))
+}
+
+fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timestamp) -> Value {
+    let swarm = swarm_labels(state);
+    let labels = &service.spec.labels;
+    let [schedule, zone] = asked(&swarm, labels).unwrap_or_default();
+    let settings = settings(&swarm, labels);
+    let next = settings.as_ref().ok().and_then(|settings| {
+        let next = settings.schedule.next(status.decided, now)?;
+        Some(settings.schedule.text(next))
+    });
+    json!({
+        "service": service.spec.name,
+        "schedule": schedule,
+        "timezone": if zone.is_empty() { "UTC" } else { zone },
+        "next": next,
+        "last": status.runs.last().map(|last| run(last, settings.as_ref().ok())),
+        "error": settings.as_ref().err(),
+    })
+}
+
+/// Times as people in the schedule's zone read them.
+fn run(run: &Run, settings: Option<&Settings>) -> Value {
+    let time = |at: Timestamp| match settings {
+        _ if at == 0 => Value::Null,
+        Some(settings) => json!(settings.schedule.text(at)),
+        None => json!(crate::core::shape::time(at)),
+    };
+    let is_several = run.first_tick != 0 && run.first_tick != run.tick;
+    json!({
+        "time": time(run.tick),
+        "first": time(if is_several { run.first_tick } else { 0 }),
+        "by_hand": run.by_hand,
+        "state": run.state().word(),
+        "started": time(run.started_at),
+        "ended": time(run.ended_at),
+        "text": run.text,
+    })
+}
+
+/// `GET /skep/cron/SERVICE`: its runs, the newest first.
+pub async fn history(api: &Api, reference: &str) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    manager.barrier().await?;
+    let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let status = service.cron.as_ref().ok_or_else(|| bad_request(NO_SCHEDULE))?;
+    let settings = settings(&swarm_labels(&state), &service.spec.labels).ok();
+    let runs = status.runs.iter().rev();
+    ok(&runs.map(|one| run(one, settings.as_ref())).collect::<Vec<_>>())
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    /// End a run that goes on.
+    replace: bool,
+}
+
+/// `POST /skep/cron/SERVICE/run`
+pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
+    let Start { replace } = read_own_json(body).await?;
+    let manager = manager(api.daemon.membership())?;
+    let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    if service.cron.is_none() {
+        return Err(bad_request(NO_SCHEDULE));
+    }
+    let settings = settings(&swarm_labels(&state), &service.spec.labels).map_err(bad_request)?;
+    let concurrency = match settings.concurrency {
+        _ if replace => Concurrency::Replace,
+        Concurrency::Allow => Concurrency::Allow,
+        // Somebody who asks for a run may not know of the other.
+        Concurrency::Forbid | Concurrency::Replace => Concurrency::Forbid,
+    };
+    let run = RunService {
+        service_id: service.id.clone(),
+        state: RunState::Running as i32,
+        concurrency: concurrency as i32,
+        kept: settings.history,
+        ..RunService::default()
+    };
+    manager.propose(Change::RunService(run)).await?;
+    ok(&json!({"service": service.spec.name}))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Switch {
+    /// Whether the labels of swarm-cronjob count.
+    reads_swarm_cronjob: bool,
+    /// For schedules that name none; absent: as it is.
+    timezone: Option<String>,
+}
+
+/// `POST /skep/cron`. Answers as `GET`.
+pub async fn switch(api: &Api, body: Incoming) -> Answer {
+    let switch: Switch = read_own_json(body).await?;
+    let adopts = switch.reads_swarm_cronjob.then(|| "on".to_string());
+    let mut labels = vec![(ADOPTS, adopts)];
+    if let Some(zone) = switch.timezone {
+        find_zone(&zone).map_err(bad_request)?;
+        labels.push((TIMEZONE, Some(zone)));
+    }
+    set_labels(api, labels).await?;
+    list(api).await
+}
+
+pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
+    match (method, rest) {
+        ("GET", []) => list(api).await,
+        ("POST", []) => switch(api, body).await,
+        ("GET", [service]) => history(api, service).await,
+        ("POST", [service, "run"]) => start(api, service, body).await,
+        _ => Err(fail(hyper::StatusCode::NOT_FOUND, "page not found")),
+    }
+}

@@ -1,0 +1,220 @@
+//! `docker events`: merges the Engine's events with the swarm's events (`api/core/change.rs`). Adds an event whenever a container is
+//! accessed from another node. Defines the filters, and decides when a slow client is disconnected.
+
+pub mod log;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
+use skep_common::chain;
+use skep_manager::Manager;
+use skep_model::Timestamp;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::mpsc;
+
+use crate::Api;
+use crate::answer::{Answer, BoxError, bad_request, channel_body, filters};
+use crate::core::change::{Event, changes};
+use crate::core::filter::Filters;
+use crate::core::query::Query;
+use crate::core::time::seconds;
+use crate::networks::overlays::twins;
+use crate::pass::{Call, pass_with, stream as pass_stream};
+use log::Span;
+
+/// Lines that wait for a slow client. When it is full the Engine's stream waits; a client that misses more than
+/// [`log::HISTORY`] of the swarm's events is cut off, so that it reads them anew.
+const PENDING: usize = 64;
+/// Before a manager that found no leader is asked again.
+const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
+/// Longest line of the Engine that is read.
+const LINE_LIMIT: usize = 4 << 20;
+
+const FILTERS: [&str; 15] = [
+    "config",
+    "container",
+    "daemon",
+    "event",
+    "image",
+    "label",
+    "network",
+    "node",
+    "plugin",
+    "scope",
+    "secret",
+    "service",
+    "type",
+    "volume",
+    "builder",
+];
+
+/// Turns state changes into events for as long as this node is a manager, and waits while it is not.
+pub async fn watch(api: Arc<Api>) {
+    let work = async {
+        let mut manager = None;
+        loop {
+            let other = api.daemon.manager_after(manager.as_ref());
+            let now = match &manager {
+                Some(manager) => tokio::select! {
+                    now = other => now,
+                    never = watch_manager(&api, manager) => match never {},
+                },
+                None => other.await,
+            };
+            manager = now;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = api.shutdown.cancelled() => {}
+    }
+}
+
+async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
+    // One that was just started first learns again what it knew.
+    while manager.barrier().await.is_err() {
+        tokio::time::sleep(NO_LEADER_PAUSE).await;
+    }
+    let mut states = manager.state();
+    let mut seen: Arc<ClusterState> = states.borrow_and_update().clone();
+    while states.changed().await.is_ok() {
+        let state = states.borrow_and_update().clone();
+        for event in changes(&seen, &state, now()) {
+            api.events.tell(event);
+        }
+        seen = state;
+    }
+    // It has ended, and another one or none will take its place.
+    std::future::pending().await
+}
+
+pub(super) fn now() -> Timestamp {
+    let now = jiff::Timestamp::now().as_nanosecond();
+    Timestamp::try_from(now).unwrap_or(Timestamp::MAX)
+}
+
+/// Answers `/events`. The Engine's stream decides when it ends (`until`).
+pub async fn stream(api: &Arc<Api>, mut call: Call, query: &Query) -> Answer {
+    let filters = filters(query, &FILTERS)?;
+    let time = |key: &str| match query.get(key) {
+        "" => Ok(None),
+        text => match seconds(text) {
+            Some(time) => Ok(Some(time)),
+            None => Err(bad_request(format!("invalid value for {key:?}: {text}"))),
+        },
+    };
+    let span = Span {
+        since: time("since")?,
+        until: time("until")?,
+    };
+    let known = twins(api.daemon.as_ref());
+    let mut engine_query = query.clone();
+    if query.has("filters") {
+        let mut asked = filters.clone();
+        asked.set_if_there("network", |network| known.engine_id(network));
+        engine_query.set("filters", asked.encode());
+    }
+    call.query = engine_query.encode();
+    call.request.headers_mut().remove("accept");
+    let response = pass_with(api, call, Vec::new()).await?;
+    if response.status() != StatusCode::OK {
+        return Ok(pass_stream(response));
+    }
+    let (mut parts, body) = response.into_parts();
+    let (sender, receiver) = mpsc::channel(PENDING);
+    tokio::spawn(merge(Arc::clone(api), body, filters, span, sender));
+
+    parts.headers.remove(CONTENT_LENGTH);
+    parts.headers.remove(hyper::header::TRANSFER_ENCODING);
+    parts.headers.remove(hyper::header::CONNECTION);
+    parts
+        .headers
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(Response::from_parts(parts, channel_body(receiver)))
+}
+
+async fn merge(
+    api: Arc<Api>,
+    mut engine: Incoming,
+    filters: Filters,
+    span: Span,
+    sender: mpsc::Sender<Result<Bytes, BoxError>>,
+) {
+    let (past, mut swarm) = api.events.follow(span);
+    let mut rest = Vec::new();
+    for event in past.iter().filter(|event| event.passes(&filters)) {
+        if sender.send(Ok(line(event))).await.is_err() {
+            return;
+        }
+    }
+    loop {
+        tokio::select! {
+            () = sender.closed() => return,
+            () = api.shutdown.cancelled() => return,
+            event = swarm.recv() => match event {
+                Ok(event) if span.holds(event.at) && event.passes(&filters) => {
+                    if sender.send(Ok(line(&event))).await.is_err() {
+                        return;
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(error = %chain(&error), "an event client was too slow");
+                    return;
+                }
+            },
+            frame = engine.frame() => match frame {
+                Some(Ok(frame)) => {
+                    rest.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+                    let lines = engine_lines(&api, &mut rest);
+                    if rest.len() > LINE_LIMIT || (!lines.is_empty() && sender.send(Ok(lines)).await.is_err()) {
+                        return;
+                    }
+                }
+                Some(Err(error)) => {
+                    tracing::debug!(error = %chain(&error), "the Docker Engine's events broke off");
+                    return;
+                }
+                None => return,
+            },
+        }
+    }
+}
+
+fn line(event: &Event) -> Bytes {
+    let mut text = event.shape().to_string();
+    text.push('\n');
+    Bytes::from(text)
+}
+
+/// Takes the whole lines off `rest`, with ids of twin networks replaced and the twins' own life left out.
+fn engine_lines(api: &Api, rest: &mut Vec<u8>) -> Bytes {
+    let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else {
+        return Bytes::new();
+    };
+    let tail = rest.split_off(end + 1);
+    let whole = std::mem::replace(rest, tail);
+    let known = twins(api.daemon.as_ref());
+    if known.is_empty() {
+        return Bytes::from(whole);
+    }
+    let mut out = Vec::with_capacity(whole.len());
+    for text in whole.split_inclusive(|byte| *byte == b'\n') {
+        match serde_json::from_slice(text) {
+            Ok(mut event) => {
+                if known.rewrite_event(&mut event) {
+                    out.extend_from_slice(event.to_string().as_bytes());
+                    out.push(b'\n');
+                }
+            }
+            Err(_) => out.extend_from_slice(text),
+        }
+    }
+    Bytes::from(out)
+}

@@ -1,0 +1,36 @@
+//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `swarm/src/core/explain.rs`.
+
+use skep_model::Task;
+use skep_orchestrator::explain;
+use skep_orchestrator::state::{ClusterState, is_wanted};
+
+use crate::Api;
+use crate::answer::{Answer, fail, ok};
+use crate::core::find;
+use crate::events::now;
+
+/// A service by name or id; a task by id, by its container's name, or as `web.3`.
+pub async fn show(api: &Api, reference: &str) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let told = if let Ok(service) = find::service(&state, reference) {
+        explain::service(&state, service, now())
+    } else if let Some(task) = in_slot(&state, reference) {
+        vec![explain::task(&state, task, now())]
+    } else if let Ok(task) = find::task(&state, reference) {
+        vec![explain::task(&state, task, now())]
+    } else {
+        let text =
+            format!("no service or task is called {reference}: 'docker service ps SERVICE' lists tasks");
+        return Err(fail(hyper::StatusCode::NOT_FOUND, text));
+    };
+    ok(&told)
+}
+
+/// The task that stands in `SERVICE.SLOT` now.
+fn in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task> {
+    let (name, slot) = reference.rsplit_once('.')?;
+    let slot: u64 = slot.parse().ok()?;
+    let tasks = state.tasks.values().map(|task| &**task);
+    let tasks = tasks.filter(|task| task.service.name == name && task.slot == slot && !task.preassigned);
+    tasks.max_by_key(|task| (is_wanted(task), task.meta.created_at))
+}

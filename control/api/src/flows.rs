@@ -1,0 +1,185 @@
+//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows` streams the flows of all
+//! nodes. Decides when to retry a node that does not answer, and detects readers that have silently disconnected.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::{Response, StatusCode};
+use skep_common::chain;
+use skep_model::Flow;
+use tokio::sync::{broadcast, mpsc};
+use tokio::time::{Instant, interval, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::answer::{Answer, BoxError, channel_body, manager, typed};
+use crate::daemon::ApiError;
+use crate::{Api, visits};
+
+/// Batches of lines that wait for a slow reader. When there is no room for more, it misses some.
+const PENDING: usize = 64;
+/// An empty line in each of these: who cannot be written to has gone.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+/// How soon a new node is noticed.
+const LOOK: Duration = Duration::from_secs(1);
+/// Before a node is asked again that did not answer, or stopped.
+const PAUSE: Duration = Duration::from_secs(5);
+/// Longest line of another node that is read, in bytes.
+const LINE_LIMIT: usize = 1 << 16;
+
+/// Whole lines, each a [`Flow`] as JSON. When it is dropped, nobody watches for it any more.
+pub type Lines = mpsc::Receiver<Bytes>;
+
+/// `GET /skep/flow`
+pub async fn own(api: &Arc<Api>) -> Answer {
+    let (sender, lines) = mpsc::channel(PENDING);
+    let flows = api.daemon.flows().await?;
+    tokio::spawn(write(flows, sender));
+    Ok(stream(api, lines))
+}
+
+/// `GET /skep/flows`
+pub async fn show(api: &Arc<Api>) -> Answer {
+    Ok(stream(api, all(api)?))
+}
+
+/// Those of all nodes, also of nodes that come later. One that goes away ends nothing.
+pub fn all(api: &Arc<Api>) -> Result<Lines, ApiError> {
+    manager(api.daemon.membership())?;
+    let (sender, lines) = mpsc::channel(PENDING);
+    tokio::spawn(merge(Arc::clone(api), sender));
+    Ok(lines)
+}
+
+fn stream(api: &Api, mut lines: Lines) -> Response<crate::answer::Body> {
+    let (sender, frames) = mpsc::channel::<Result<Bytes, BoxError>>(1);
+    let shutdown = api.shutdown.clone();
+    tokio::spawn(async move {
+        let mut signs = interval(SIGN_OF_LIFE);
+        loop {
+            let next = tokio::select! {
+                lines = lines.recv() => match lines {
+                    Some(lines) => lines,
+                    None => return,
+                },
+                _ = signs.tick() => Bytes::from_static(b"\n"),
+                () = sender.closed() => return,
+                () = shutdown.cancelled() => return,
+            };
+            if sender.send(Ok(next)).await.is_err() {
+                return;
+            }
+        }
+    });
+    typed(StatusCode::OK, "application/x-ndjson", channel_body(frames))
+}
+
+/// Makes lines of this node's flows until it has no more, or the reader is gone.
+async fn write(mut flows: broadcast::Receiver<Arc<Vec<Flow>>>, sender: mpsc::Sender<Bytes>) {
+    loop {
+        let batch = tokio::select! {
+            batch = flows.recv() => batch,
+            () = sender.closed() => return,
+        };
+        match batch {
+            Ok(batch) => put(&sender, lines_of(&batch)),
+            Err(broadcast::error::RecvError::Lagged(missed)) => {
+                tracing::debug!(missed, "a reader of flows was too slow");
+            }
+            Err(broadcast::error::RecvError::Closed) => return,
+        }
+    }
+}
+
+fn lines_of(flows: &[Flow]) -> Bytes {
+    let mut text = Vec::new();
+    for flow in flows {
+        match serde_json::to_vec(flow) {
+            Ok(line) => {
+                text.extend(line);
+                text.push(b'\n');
+            }
+            Err(error) => tracing::warn!(error = %chain(&error), "a flow was not written"),
+        }
+    }
+    Bytes::from(text)
+}
+
+/// These are samples: who reads too slowly misses some.
+fn put(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
+    if !lines.is_empty() && sender.try_send(lines).is_err() {
+        tracing::debug!("a reader of flows was too slow, or has gone");
+    }
+}
+
+/// Reads those of each node that is ready, until the reader is gone.
+async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
+    let mut readers: BTreeMap<String, (Instant, AbortOnDropHandle<()>)> = BTreeMap::new();
+    loop {
+        let ready = ready_nodes(&api);
+        readers.retain(|node, (began, reader)| {
+            ready.contains(node) && !(reader.is_finished() && began.elapsed() > PAUSE)
+        });
+        for node in ready {
+            readers.entry(node.clone()).or_insert_with(|| {
+                let work = read(Arc::clone(&api), node, sender.clone());
+                (Instant::now(), AbortOnDropHandle::new(tokio::spawn(work)))
+            });
+        }
+        tokio::select! {
+            () = sleep(LOOK) => {}
+            () = sender.closed() => return,
+            () = api.shutdown.cancelled() => return,
+        }
+    }
+}
+
+/// None once this node is no manager any more.
+fn ready_nodes(api: &Api) -> Vec<String> {
+    let Ok(manager) = manager(api.daemon.membership()) else {
+        return Vec::new();
+    };
+    let state = manager.state().borrow().clone();
+    let ready = state.ready_nodes();
+    ready.map(|node| node.id.clone()).collect()
+}
+
+async fn read(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
+    let ended = if api.manager_id() == node_id {
+        match api.daemon.flows().await {
+            Ok(flows) => return write(flows, sender).await,
+            Err(error) => Err(error),
+        }
+    } else {
+        read_other(&api, &node_id, &sender).await
+    };
+    if let Err(error) = ended {
+        tracing::debug!(error = %chain(&error), node_id, "a node does not tell who talks to whom");
+    }
+}
+
+async fn read_other(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
+    let mut body = visits::page(api, node_id, "/skep/flow").await?.into_body();
+    let mut rest = BytesMut::new();
+    while let Some(Ok(frame)) = body.frame().await {
+        let Ok(data) = frame.into_data() else { continue };
+        rest.extend_from_slice(&data);
+        if let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') {
+            put(sender, whole_lines(rest.split_to(end + 1).freeze()));
+        }
+        if rest.len() > LINE_LIMIT {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Without the empty lines before them, which are signs of life.
+fn whole_lines(mut lines: Bytes) -> Bytes {
+    while lines.first() == Some(&b'\n') {
+        lines.advance(1);
+    }
+    lines
+}

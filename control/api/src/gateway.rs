@@ -1,0 +1,85 @@
+//! Serves `/skep/gateway` for `skep gateway ls` and `test`. Returns the services that have gateway labels, and their tasks, even while
+//! the gateway is off. The `skep` command interprets the labels.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use skep_model::{ExposedItem, HostItem, Task, v4};
+use skep_orchestrator::gateway::{no_network, routes};
+use skep_orchestrator::state::{ClusterState, serves};
+
+use crate::Api;
+use crate::answer::{Answer, ok};
+
+pub async fn show(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    ok(&page(&state))
+}
+
+fn page(state: &ClusterState) -> Value {
+    let items = routes(state);
+    let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
+    for task in state.tasks.values().filter(|task| serves(state, task)) {
+        tasks.entry(&task.service_id).or_default().push(task);
+    }
+    let services = items.exposed.values();
+    let services = services.map(|service| {
+        one(
+            service,
+            &tasks.remove(service.service_id.as_str()).unwrap_or_default(),
+        )
+    });
+    let services: Vec<Value> = services.collect();
+    let gateway = items.gateways.into_values().next();
+    let is_on = gateway.is_some();
+    let gateway = gateway.unwrap_or_default();
+    let saved = state
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.saved_gateway.as_deref());
+    json!({
+        "is_on": is_on,
+        "saved_spec": saved,
+        "settings": saved.map_or(&gateway.labels, |spec| &spec.labels),
+        "hosts": hosts(&gateway.hosts),
+        "services": services,
+    })
+}
+
+/// As the gateways of the nodes are told: see `ingress/src/feed.rs`.
+fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
+    let on_overlay = tasks.iter().filter_map(|task| {
+        let mut networks = task.networks.iter();
+        let network = networks.find(|network| network.network_id == service.network_id)?;
+        Some(json!({"task_id": task.id, "address": v4(&network.addresses)?.to_string()}))
+    });
+    let on_host = service.on_host.iter().flat_map(|on_host| &on_host.tasks);
+    let on_host =
+        on_host.map(|task| json!({"task_id": task.task_id, "address": task.address.ip().to_string()}));
+    let obstacle = match &service.on_host {
+        Some(on_host) => on_host.obstacle.clone(),
+        None if service.network_id.is_empty() => no_network(&service.name),
+        None => String::new(),
+    };
+    json!({
+        "id": service.service_id,
+        "name": service.name,
+        "stack": service.stack,
+        "labels": service.labels,
+        "hosts": hosts(&service.hosts),
+        "bound_middlewares": service.bound_middlewares,
+        "bound_load_balancers": service.bound_load_balancers,
+        "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
+        "obstacle": obstacle,
+    })
+}
+
+fn hosts(hosts: &BTreeMap<String, HostItem>) -> Value {
+    let one = |host: &HostItem| json!({"meant": host.meant, "obstacle": host.obstacle});
+    Value::Object(
+        hosts
+            .iter()
+            .map(|(name, host)| (name.clone(), one(host)))
+            .collect(),
+    )
+}

@@ -1,0 +1,124 @@
+//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow` and
+//! `/skep/ingress/ipv6`, which control who may connect to published ports. `swarm/src/core/apply/ingress.rs` and
+//! `swarm/src/core/check/ingress.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use ipnet::IpNet;
+use serde::Deserialize;
+use serde_json::json;
+use skep_model::id::object_id;
+use skep_model::{Change, CreateIngressAddress, MoveIngressAddress, RemoveIngressAddress};
+use skep_orchestrator::network::ingress::bare_text;
+use skep_orchestrator::network::{allow, ingress_ipv6};
+use skep_orchestrator::state::{node_name, uses_ingress};
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, empty, json as json_answer, look_up, manager, ok, read_own_json};
+use crate::core::find;
+use crate::core::shape::ingress::{NewAddress, Target, addresses};
+use crate::swarm::set_label;
+
+pub fn list(api: &Api) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let state = manager.state().borrow().clone();
+    ok(&addresses(&state))
+}
+
+pub async fn create(api: &Api, body: Incoming) -> Answer {
+    let new: NewAddress = read_own_json(body).await?;
+    let manager = manager(api.daemon.membership())?;
+    let id = object_id(rand::random());
+    let create = CreateIngressAddress {
+        id: id.clone(),
+        spec: new.into(),
+    };
+    let applied = manager.propose(Change::CreateIngressAddress(create)).await?;
+    json_answer(
+        StatusCode::CREATED,
+        &json!({"id": id, "address": applied.address.map(|address| address.to_string())}),
+    )
+}
+
+pub async fn remove(api: &Api, reference: &str) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
+    let id = address.id.clone();
+    let remove = Change::RemoveIngressAddress(RemoveIngressAddress { id });
+    manager.propose(remove).await?;
+    empty(StatusCode::OK)
+}
+
+pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> Answer {
+    let target: Target = read_own_json(body).await?;
+    let manager = manager(api.daemon.membership())?;
+    let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
+    let (_, node) = look_up(&manager, |state| find::node(state, &target.node)).await?;
+    let change = MoveIngressAddress {
+        id: address.id.clone(),
+        node_id: node.id.clone(),
+    };
+    manager.propose(Change::MoveIngressAddress(change)).await?;
+    ok(&json!({"address": bare_text(&address), "node": node_name(&node)}))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AllowBody {
+    /// As in the label of a service.
+    allow: String,
+}
+
+/// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
+pub async fn allowed(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let default = allow::default(&state);
+    let services = allow::own(&state)
+        .into_iter()
+        .map(|own| json!({"service": own.service, "allow": words(&own.networks)}));
+    ok(&json!({"allow": words(&default), "services": services.collect::<Vec<_>>()}))
+}
+
+fn words(networks: &[IpNet]) -> Vec<String> {
+    match networks {
+        [] => vec![allow::ALL.to_string()],
+        _ => networks.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Answers as `GET`.
+pub async fn allow(api: &Api, body: Incoming) -> Answer {
+    let body: AllowBody = read_own_json(body).await?;
+    let networks = allow::parse(&body.allow).map_err(bad_request)?;
+    let value = (!networks.is_empty()).then(|| words(&networks).join(","));
+    set_label(api, allow::LABEL, value).await?;
+    allowed(api).await
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Ipv6Body {
+    enabled: bool,
+}
+
+/// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing mesh.
+pub async fn ipv6(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let mut services: Vec<_> = state
+        .services
+        .values()
+        .filter(|service| uses_ingress(&service.ports))
+        .collect();
+    services.sort_by_key(|service| &service.spec.name);
+    let services = services.into_iter().map(
+        |service| json!({"service": service.spec.name, "enabled": ingress_ipv6::is_enabled(&state, service)}),
+    );
+    ok(&json!({"enabled": ingress_ipv6::default(&state), "services": services.collect::<Vec<_>>()}))
+}
+
+/// `POST /skep/ingress/ipv6`: sets the swarm's default. Responds like `GET`.
+pub async fn set_ipv6(api: &Api, body: Incoming) -> Answer {
+    let body: Ipv6Body = read_own_json(body).await?;
+    set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;
+    ipv6(api).await
+}

@@ -1,0 +1,290 @@
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer")
+//! and the size limit for answers. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
+//!
+//! Each request has its own connection, because hijacked and endless streams would block a pool. With a new connection for each
+//! request, Skep also notices a restart of the Engine at once.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use skep_common::http::speak;
+use tokio::net::UnixStream;
+use tokio::time::{Instant, timeout};
+
+use crate::answer::{Body, BoxError, empty_body, fail, full_body};
+use crate::core::query::encode_name;
+use crate::core::version::ApiVersion;
+use crate::daemon::ApiError;
+
+/// How long the Engine may take to accept a connection.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// When Skep gives up a question that it asks for a client. A busy Engine may be very slow, and its own clients would wait, too; this
+/// limit only ends requests whose clients have left. Passed-on requests have no limit.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(600);
+/// After this an Engine is asked for its version again: it may have been upgraded.
+const VERSION_AGE: Duration = Duration::from_secs(30);
+/// How long a request waits for that new answer before it goes on with the last one.
+const VERSION_WAIT: Duration = Duration::from_millis(500);
+/// Bytes of an answer that is read whole.
+const ANSWER_LIMIT: usize = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    #[error("the Docker Engine of this node does not answer on {socket}: {source}")]
+    Connect { socket: String, source: std::io::Error },
+    #[error("the Docker Engine of this node did not accept a connection on {socket} within {} s", CONNECT_DEADLINE.as_secs())]
+    ConnectDeadline { socket: String },
+    #[error("the Docker Engine of this node broke off its answer: {0}")]
+    Http(#[source] hyper::Error),
+    #[error("asking the Docker Engine of this node for {path}: {source}")]
+    Build {
+        path: String,
+        source: hyper::http::Error,
+    },
+    #[error("the Docker Engine of this node did not answer {path} within {seconds} s")]
+    Deadline { path: String, seconds: u64 },
+    #[error("reading the answer of the Docker Engine of this node to {path}: {source}")]
+    Read { path: String, source: BoxError },
+    #[error("the answer of the Docker Engine of this node to {path} is not JSON: {source}")]
+    Json { path: String, source: serde_json::Error },
+}
+
+/// API versions that the Engine speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EngineRange {
+    pub oldest: ApiVersion,
+    pub newest: ApiVersion,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Known {
+    /// When the Engine was last asked; none after it could not be reached.
+    asked: Option<Instant>,
+    /// Its last answer.
+    range: Option<EngineRange>,
+}
+
+#[derive(Clone)]
+pub struct Engine {
+    socket: PathBuf,
+    known: Arc<Mutex<Known>>,
+}
+
+impl Engine {
+    pub fn new(socket: PathBuf) -> Engine {
+        Engine {
+            socket,
+            known: Arc::default(),
+        }
+    }
+
+    /// Sends a request and answers the head; the body streams. An upgrade is left to the caller.
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
+        let stream = self.connect().await?;
+        speak(stream, request).await.map_err(EngineError::Http)
+    }
+
+    async fn connect(&self) -> Result<UnixStream, EngineError> {
+        let socket = self.socket.display().to_string();
+        match timeout(CONNECT_DEADLINE, UnixStream::connect(&self.socket)).await {
+            Ok(Ok(stream)) => Ok(stream),
+            Ok(Err(source)) => {
+                self.known.lock().asked = None;
+                Err(EngineError::Connect { socket, source })
+            }
+            Err(_) => Err(EngineError::ConnectDeadline { socket }),
+        }
+    }
+
+    /// Asks a question of ours, with or without a JSON body, and reads the whole answer.
+    pub async fn ask(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(StatusCode, Bytes), EngineError> {
+        let mut request = Request::builder().method(method).uri(path).header(HOST, "docker");
+        let body = match body {
+            Some(value) => {
+                request = request.header(CONTENT_TYPE, "application/json");
+                full_body(value.to_string())
+            }
+            None => empty_body(),
+        };
+        let request = request.body(body).map_err(|source| EngineError::Build {
+            path: path.to_string(),
+            source,
+        })?;
+        let answer = async {
+            let response = self.send(request).await?;
+            let status = response.status();
+            let bytes = read(response.into_body(), path).await?;
+            Ok((status, bytes))
+        };
+        timeout(ANSWER_DEADLINE, answer)
+            .await
+            .map_err(|_| EngineError::Deadline {
+                path: path.to_string(),
+                seconds: ANSWER_DEADLINE.as_secs(),
+            })?
+    }
+
+    /// GET with a JSON answer.
+    pub async fn get(&self, path: &str) -> Result<(StatusCode, Value), EngineError> {
+        let (status, bytes) = self.ask(Method::GET, path, None).await?;
+        let value = serde_json::from_slice(&bytes).map_err(|source| EngineError::Json {
+            path: path.to_string(),
+            source,
+        })?;
+        Ok((status, value))
+    }
+
+    /// What the Engine says of the container that a client named, by name or id, and with which status.
+    pub async fn container(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
+        // The Engine itself shows names with a slash in front (moby daemon/names.go).
+        let name = reference.strip_prefix('/').unwrap_or(reference);
+        match encode_name(name) {
+            Some(name) => self.get(&format!("/containers/{name}/json")).await,
+            None => Ok(unknown(format!("No such container: {reference}"))),
+        }
+    }
+
+    /// What the Engine says of the network that a client named, by name or id, and with which status.
+    pub async fn network(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
+        match encode_name(reference) {
+            Some(name) => self.get(&format!("/networks/{name}")).await,
+            None => Ok(unknown(format!("network {reference} not found"))),
+        }
+    }
+
+    /// The versions that the Engine spoke when it was last asked. Never waits.
+    pub fn last_range(&self) -> Option<EngineRange> {
+        self.known.lock().range
+    }
+
+    /// The versions that the Engine speaks. Only an Engine that has never answered is waited for. An old answer is renewed in the
+    /// background.
+    pub async fn range(&self) -> Result<EngineRange, EngineError> {
+        let Known { asked, range } = *self.known.lock();
+        let Some(range) = range else {
+            return self.ask_range().await;
+        };
+        if asked.is_some_and(|asked| asked.elapsed() < VERSION_AGE) {
+            return Ok(range);
+        }
+        self.known.lock().asked = Some(Instant::now());
+        let engine = self.clone();
+        let asking = tokio::spawn(async move { engine.ask_range().await });
+        match timeout(VERSION_WAIT, asking).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Ok(range),
+        }
+    }
+
+    async fn ask_range(&self) -> Result<EngineRange, EngineError> {
+        let (_, version) = self.get("/version").await?;
+        let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
+        // An Engine without these fields would be older than any that runs.
+        let newest = read("ApiVersion").unwrap_or(ApiVersion::v1(24));
+        let oldest = read("MinAPIVersion").unwrap_or(newest);
+        let range = EngineRange { oldest, newest };
+        *self.known.lock() = Known {
+            asked: Some(Instant::now()),
+            range: Some(range),
+        };
+        Ok(range)
+    }
+}
+
+/// What the Engine answers when it has no such object.
+fn unknown(message: String) -> (StatusCode, Value) {
+    (StatusCode::NOT_FOUND, json!({"message": message}))
+}
+
+/// Reads a whole answer of the Engine; more than 64 MiB is an error.
+pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
+    read_at_most(body, path, ANSWER_LIMIT).await
+}
+
+/// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is parsed.
+pub const MAX_NODE_RESPONSE: usize = 4 << 20;
+
+/// Reads a whole response of another node.
+pub async fn read_from_node(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
+    read_at_most(body, path, MAX_NODE_RESPONSE).await
+}
+
+async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<Bytes, EngineError> {
+    let collected = Limited::new(body, max_bytes)
+        .collect()
+        .await
+        .map_err(|source| EngineError::Read {
+            path: path.to_string(),
+            source,
+        })?;
+    Ok(collected.to_bytes())
+}
+
+/// Reads a whole answer of the Engine as JSON. An answer that is not JSON gives the status 502.
+pub async fn json_of<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
+    serde_json::from_slice(&read(body, path).await?).map_err(|error| {
+        let text = format!("the Docker Engine's answer is not JSON: {error}");
+        fail(StatusCode::BAD_GATEWAY, text)
+    })
+}
+
+impl From<EngineError> for ApiError {
+    fn from(error: EngineError) -> ApiError {
+        fail(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixListener;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Answers each `/version` after a minute, with a newer version than before.
+    async fn slow_engine(listener: UnixListener) {
+        for minor in 41.. {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+            sleep(Duration::from_secs(60)).await;
+            let answer = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            // Dropping the stream is not enough: a program that another test is starting holds a copy of the socket until its `exec`.
+            stream.shutdown().await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_engine_fails_no_request_and_delays_only_the_first() {
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        tokio::spawn(async {
+            loop {
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("engine.sock");
+        tokio::spawn(slow_engine(UnixListener::bind(&socket).unwrap()));
+        let engine = Engine::new(socket);
+        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
+        sleep(VERSION_AGE * 2).await;
+        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
+        sleep(Duration::from_secs(70)).await;
+        assert_eq!(engine.range().await.unwrap().newest.minor, 42);
+    }
+}

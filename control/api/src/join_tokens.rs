@@ -1,0 +1,106 @@
+//! Serves `/skep/swarm/tokens` for `skep swarm token`. Creates, lists and removes join tokens that expire or have a limited number of
+//! uses. The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses.
+//! `swarm/src/core/apply/join_token.rs` limits the number of tokens.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::json;
+use skep_manager::Clock;
+use skep_manager::invitation::token_digest;
+use skep_manager::token;
+use skep_model::id::object_id;
+use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp, Word};
+use skep_orchestrator::duration;
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};
+use crate::core::shape::time;
+use crate::daemon::ApiError;
+
+/// Body of a create.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewToken {
+    /// `worker` or `manager`.
+    role: String,
+    /// How many nodes may join by it; absent: any number.
+    uses: Option<u32>,
+    /// After what time it ends, such as `24h`; absent: never.
+    expires: Option<String>,
+}
+
+fn role(word: &str) -> Result<Role, ApiError> {
+    match word {
+        "worker" => Ok(Role::Worker),
+        "manager" => Ok(Role::Manager),
+        _ => Err(bad_request(format!(
+            "invalid role {word}: expected worker or manager"
+        ))),
+    }
+}
+
+/// When a token made now ends; 0 for never.
+fn end(expires: Option<&str>) -> Result<Timestamp, ApiError> {
+    let Some(text) = expires else { return Ok(0) };
+    match duration::parse(text) {
+        Some(time) if time > 0 => Ok(Clock::default().now().saturating_add(time)),
+        _ => Err(bad_request(format!(
+            "invalid time {text}: expected a duration such as 90m or 24h"
+        ))),
+    }
+}
+
+pub async fn list(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let now = Clock::default().now();
+    let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
+    let shown = tokens.filter(|token| token.is_valid(now)).map(|token| {
+        json!({
+            "id": token.id,
+            "role": token.role().word(),
+            "uses_left": token.uses_left,
+            "created_at": time(token.created_at),
+            "expires_at": (token.expires_at != 0).then(|| time(token.expires_at)),
+        })
+    });
+    ok(&shown.collect::<Vec<_>>())
+}
+
+/// Answers the token, which is stored nowhere, and the address to join by.
+pub async fn create(api: &Api, body: Incoming) -> Answer {
+    let new: NewToken = read_own_json(body).await?;
+    let (role, expires_at) = (role(&new.role)?, end(new.expires.as_deref())?);
+    if new.uses == Some(0) {
+        return Err(bad_request("a token must have at least one use"));
+    }
+    let (manager, state) = api.fresh_state().await?;
+    let root = state.cluster.as_ref().map_or("", |cluster| &cluster.root_ca_cert);
+    let text = token::make(root, rand::random());
+    let record = JoinToken {
+        id: object_id(rand::random()),
+        role: role as i32,
+        digest: token_digest(&text),
+        created_at: 0,
+        expires_at,
+        uses_left: new.uses,
+    };
+    let answer = json!({
+        "id": record.id,
+        "token": text,
+        "address": state.nodes.get(&api.manager_id()).map(|node| &node.manager_address),
+    });
+    manager
+        .propose(Change::CreateJoinToken(CreateJoinToken { token: record }))
+        .await?;
+    json_answer(StatusCode::CREATED, &answer)
+}
+
+pub async fn remove(api: &Api, id: &str) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let id = id.to_string();
+    manager
+        .propose(Change::RemoveJoinToken(RemoveJoinToken { id }))
+        .await?;
+    empty(StatusCode::OK)
+}

@@ -1,0 +1,255 @@
+//! Serves the Docker Engine API and Skep's own endpoints (`/skep/...`) on a Unix socket. Requests about the swarm become Raft proposals
+//! or reads of the state. All other requests are proxied to the node's Docker Engine.
+//!
+//! `route.rs` maps each path to its handler, and each kind of object has a file of handlers, such as `services.rs`. `core/` has the pure
+//! parts: JSON shapes, filters and API versions. The node implements [`NodeDaemon`] for init, join and leave.
+//!
+//! This file accepts connections and sets their timeouts.
+
+mod answer;
+mod containers;
+mod context;
+mod core;
+mod cron;
+mod daemon;
+mod dns;
+mod events;
+mod explain;
+mod flows;
+mod forward;
+mod gateway;
+mod import;
+mod ingress;
+mod io;
+mod join_tokens;
+mod labels;
+mod logs;
+mod measures;
+mod metrics;
+mod networks;
+mod nodes;
+mod pass;
+mod payloads;
+mod recovery;
+mod route;
+mod services;
+mod swarm;
+mod system;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod ui;
+mod upgrade;
+mod visits;
+mod volumes;
+mod watch;
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::{HeaderValue, SERVER};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use skep_common::{chain, next_connection};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use answer::{Answer, Body, error_answer, fail};
+use context::Api;
+use events::log::EventLog;
+use io::engine::Engine;
+use io::linger::{Lingering, Refused};
+use measures::cache::Measures;
+use visits::{Caller, Execs};
+use watch::shown::Watch;
+
+pub use self::core::moves::{MoveRow, Proposal, Proposed};
+pub use daemon::{
+    Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
+    NodeDaemon,
+};
+pub use logs::container_log;
+pub use measures::measured_by;
+pub use route::is_about_the_swarm;
+pub use visits::Visit;
+pub use volumes::moves::MoveRequest;
+
+/// How long open requests may take to end at shutdown. Streams that follow something never end by themselves.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The answer to a request that is still open after [`SHUTDOWN_GRACE`].
+const CUT_OFF: &str = "Skep was stopped or restarted on this node before the request was finished";
+
+/// Serves the API on `listener` until `shutdown`; requests that are open then get a second to end, or else an error.
+/// `relay`: the socket where only `skep relay` connects, which tells whose connection it passes on. `engine_socket` is the Docker
+/// Engine's Unix socket: it need not answer, now or later. `visits` are connections from managers whose clients name a container of
+/// this node.
+pub async fn serve(
+    listener: UnixListener,
+    relay: UnixListener,
+    daemon: Arc<dyn NodeDaemon>,
+    engine_socket: PathBuf,
+    mut visits: mpsc::Receiver<Visit>,
+    shutdown: CancellationToken,
+) {
+    let api = Arc::new(Api {
+        daemon,
+        engine: Engine::new(engine_socket),
+        events: EventLog::new(),
+        execs: Execs::default(),
+        measures: Measures::default(),
+        watch: Watch::default(),
+        shutdown: shutdown.clone(),
+    });
+    let tasks = TaskTracker::new();
+    tasks.spawn(events::watch(Arc::clone(&api)));
+    let take = |stream: UnixStream, is_relayed: bool| {
+        if is_relayed {
+            tasks.spawn(serve_relayed(Arc::clone(&api), stream));
+        } else {
+            let caller = Caller::Client(stream.peer_cred().ok());
+            tasks.spawn(serve_connection(Arc::clone(&api), stream, caller));
+        }
+    };
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => break,
+            Some(Visit { line, order }) = visits.recv() => {
+                tasks.spawn(serve_connection(Arc::clone(&api), line, Caller::Manager(Arc::new(order))));
+            }
+            stream = next_connection(&listener) => take(stream, false),
+            stream = next_connection(&relay) => take(stream, true),
+        }
+    }
+    // New clients are refused from now on, and the relay holds their requests for the next agent.
+    for (listener, is_relayed) in [(listener, false), (relay, true)] {
+        match io::backlog::close(listener) {
+            Ok(waiting) => waiting.into_iter().for_each(|stream| take(stream, is_relayed)),
+            Err(error) => tracing::warn!(error = %chain(&error), "closing the API socket"),
+        }
+    }
+    tasks.close();
+    if timeout(2 * SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
+        tracing::debug!("API requests were cut off at shutdown");
+    }
+}
+
+async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
+    match stream.read_u32().await {
+        Ok(uid) => serve_connection(api, stream, Caller::Relayed(uid)).await,
+        Err(error) => {
+            tracing::debug!(error = %chain(&error), "the relay did not say whose connection it has")
+        }
+    }
+}
+
+/// How far a connection is with its latest request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The first request has not been read yet.
+    New,
+    Asked,
+    /// The head of the answer is known. Its body may still be streaming.
+    Answered,
+}
+
+async fn serve_connection<S>(api: Arc<Api>, stream: S, caller: Caller)
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let shutdown = api.shutdown.clone();
+    let refused = Refused::default();
+    let stream = Lingering::new(stream, Arc::clone(&refused));
+    let (stages, mut stage) = tokio::sync::watch::channel(Stage::New);
+    let cut_off = CancellationToken::new();
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(caller.clone());
+        stages.send_replace(Stage::Asked);
+        let (api, refused, stages, cut_off) = (Arc::clone(&api), &refused, &stages, &cut_off);
+        async move {
+            let response = cut_off.run_until_cancelled(handle(api, request)).await;
+            let response =
+                response.unwrap_or_else(|| error_answer(&fail(StatusCode::SERVICE_UNAVAILABLE, CUT_OFF)));
+            stages.send_replace(Stage::Answered);
+            let is_refusal = response.status().is_client_error() || response.status().is_server_error();
+            refused.store(is_refusal, Ordering::Relaxed);
+            Ok::<_, Infallible>(response)
+        }
+    });
+    let connection = http1::Builder::new()
+        // As with Docker, an idle connection stays: clients keep theirs for the next request.
+        .header_read_timeout(None)
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
+    let mut connection = std::pin::pin!(connection);
+    let stopping = async {
+        shutdown.cancelled().await;
+        let deadline = Instant::now() + SHUTDOWN_GRACE;
+        // hyper would close a new connection without an answer, though its request is on the way.
+        drop(timeout_at(deadline, stage.wait_for(|stage| *stage != Stage::New)).await);
+        deadline
+    };
+    let deadline = tokio::select! {
+        ended = connection.as_mut() => return log_end(ended),
+        deadline = stopping => deadline,
+    };
+    connection.as_mut().graceful_shutdown();
+    let mut ended = timeout_at(deadline, connection.as_mut()).await;
+    if ended.is_err() && *stage.borrow() == Stage::Asked {
+        cut_off.cancel();
+        ended = timeout(SHUTDOWN_GRACE, connection).await;
+    }
+    if let Ok(ended) = ended {
+        log_end(ended);
+    }
+}
+
+fn log_end(ended: Result<(), hyper::Error>) {
+    if let Err(error) = ended {
+        tracing::debug!(error = %chain(&error), "a connection to the API ended");
+    }
+}
+
+/// A change of the swarm runs to its end also when its client goes away: what is done by half helps nobody.
+async fn answer(api: Arc<Api>, request: Request<Incoming>) -> Answer {
+    let is_change = route::is_change(request.method(), request.uri().path());
+    let work = async move { route::answer(&api, request).await };
+    if !is_change {
+        return work.await;
+    }
+    let done = tokio::spawn(work).await;
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}
+
+async fn handle(api: Arc<Api>, request: Request<Incoming>) -> Response<Body> {
+    let (method, target) = (request.method().clone(), request.uri().clone());
+    let mut response = match answer(Arc::clone(&api), request).await {
+        Ok(response) => response,
+        Err(error) => {
+            tracing::debug!(%method, %target, status = error.status, error = error.message, "refused");
+            error_answer(&error)
+        }
+    };
+    let version = system::advertised_now(&api).to_string();
+    let headers = response.headers_mut();
+    if let Ok(version) = HeaderValue::from_str(&version) {
+        headers.insert("Api-Version", version);
+    }
+    headers.insert("Docker-Experimental", HeaderValue::from_static("false"));
+    headers.insert("Ostype", HeaderValue::from_static("linux"));
+    headers.entry(SERVER).or_insert(HeaderValue::from_static(concat!(
+        "Skep/",
+        env!("CARGO_PKG_VERSION"),
+        " (linux)"
+    )));
+    response
+}

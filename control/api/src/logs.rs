@@ -1,0 +1,141 @@
+//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the options on. `logs/gather.rs`
+//! selects the tasks and reports missing logs, `logs/follow.rs` implements `--follow`, and `api/core/log.rs` formats the lines.
+//!
+//! If one log cannot be read, the client still gets the others, and the stream ends with Swarm's warning.
+
+mod follow;
+mod gather;
+mod source;
+
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use skep_manager::ControlError;
+use tokio::sync::mpsc;
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, channel_body, look_up, manager, typed};
+use crate::core::find;
+use crate::core::query::Query;
+use crate::core::time::seconds;
+use crate::core::version::ApiVersion;
+use crate::daemon::{ApiError, Membership};
+use follow::{Stopped, follow_all};
+use gather::{Gather, Selector};
+
+pub use source::container_log;
+
+/// Pieces that wait for a slow client, of all tasks together; the Engines' streams wait when it is full.
+const PENDING: usize = 32;
+/// From here on framed logs have a content type of their own.
+const MULTIPLEXED: ApiVersion = ApiVersion::v1(42);
+
+pub async fn service(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    checked(query)?;
+    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let tty = service.spec.task.container.tty;
+    stream(api, Selector::Service(service.id.clone()), tty, version, query)
+}
+
+pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    checked(query)?;
+    let (_, task) = look_up(&manager, |state| find::task(state, reference)).await?;
+    let tty = task.spec.container.tty;
+    stream(api, Selector::Task(task.id.clone()), tty, version, query)
+}
+
+/// moby daemon/server/router/swarm/helpers.go swarmLogs and daemon/cluster/services.go ServiceLogs.
+fn checked(query: &Query) -> Result<(), ApiError> {
+    if !query.flag("stdout") && !query.flag("stderr") {
+        return Err(bad_request("must specify at least one of 'stdout' or 'stderr'"));
+    }
+    let since = query.get("since");
+    if !since.is_empty() && seconds(since).is_none() {
+        return Err(bad_request(format!("invalid value for \"since\": {since}")));
+    }
+    match query.get("tail") {
+        "" | "all" => Ok(()),
+        number => match number.parse::<i64>() {
+            Ok(0..) => Ok(()),
+            Ok(_) => Err(bad_request("negative tail values not supported")),
+            Err(_) => Err(bad_request("tail value must be a positive integer or \"all\"")),
+        },
+    }
+}
+
+fn stream(
+    api: &Arc<Api>,
+    selector: Selector,
+    tty: bool,
+    version: Option<ApiVersion>,
+    query: &Query,
+) -> Answer {
+    let Membership::Manager(member, manager) = api.daemon.membership() else {
+        // It was one a moment ago.
+        return Err(ApiError::from(ControlError::Stopped));
+    };
+    let (sender, receiver) = mpsc::channel(PENDING);
+    let gather = Gather {
+        api: Arc::clone(api),
+        manager,
+        own_node: member.node_id,
+        selector,
+        query: engine_query(query),
+        details: query.flag("details"),
+        timestamps: query.flag("timestamps"),
+        follow: query.flag("follow"),
+        tty,
+        sender,
+    };
+    tokio::spawn(run(gather));
+
+    let content_type = if !tty && version.is_none_or(|version| version >= MULTIPLEXED) {
+        "application/vnd.docker.multiplexed-stream"
+    } else {
+        "application/vnd.docker.raw-stream"
+    };
+    Ok(typed(StatusCode::OK, content_type, channel_body(receiver)))
+}
+
+/// What the Engines are asked with.
+fn engine_query(query: &Query) -> Query {
+    let keys = [
+        "follow",
+        "stdout",
+        "stderr",
+        "since",
+        "timestamps",
+        "tail",
+        "details",
+    ];
+    let mut asked = Query::default();
+    for key in keys.into_iter().filter(|key| query.has(key)) {
+        asked.set(key, query.get(key).to_string());
+    }
+    asked
+}
+
+/// Until all logs have ended, the client has gone, or this node's manager or API stops, which the client is told.
+async fn run(gather: Gather) {
+    let gather = Arc::new(gather);
+    let reading = async {
+        if gather.follow {
+            follow_all(&gather).await
+        } else {
+            gather.read_all().await;
+            Ok(())
+        }
+    };
+    let ended = tokio::select! {
+        ended = reading => ended,
+        () = gather.sender.closed() => return,
+        () = gather.api.shutdown.cancelled() => Err(Stopped),
+    };
+    if let Err(Stopped) = ended {
+        gather
+            .say_incomplete(vec![ControlError::Stopped.to_string()])
+            .await;
+    }
+}

@@ -1,0 +1,245 @@
+//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the client that lines are
+//! missing, and when a log has ended.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_manager::LogError;
+use skep_model::{Task, TaskState};
+use skep_orchestrator::state::{ClusterState, has_ended};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::gather::{Gather, Selector};
+use crate::core::log::Rewriter;
+use crate::core::query::Query;
+use crate::events::now;
+
+/// Before a log that ended or broke off is read again. It doubles while nothing comes of it.
+const PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// An agent that was restarted is back by then: its logs go on, and nothing needs to be said.
+const HICCUP: Duration = Duration::from_secs(5);
+
+/// What there is to do about a task's log.
+#[derive(Debug, PartialEq)]
+enum Next {
+    Read,
+    /// It has no log yet.
+    Wait,
+    /// Its node is down, and may come back.
+    Away,
+    /// Nothing more will come.
+    End,
+}
+
+/// Before a container was started the Engine ends its log at once instead of waiting for it. What a task said that has ended
+/// on a node that is down is given up.
+fn next(state: &ClusterState, task: &Task) -> Next {
+    let (is_there, is_over) = (task.status.container.is_some(), has_ended(task));
+    let has_begun = is_over || task.status.state() >= TaskState::Starting;
+    match (is_there && has_begun, state.may_run(&task.node_id)) {
+        (true, true) => Next::Read,
+        _ if is_over => Next::End,
+        (true, false) => Next::Away,
+        (false, _) => Next::Wait,
+    }
+}
+
+/// Follows one task's log for a client.
+struct Follower {
+    gather: Arc<Gather>,
+    task_id: String,
+    query: Query,
+    log: Option<Rewriter>,
+    /// When the stream began that is read now.
+    opened: Option<Instant>,
+    /// Since when the log cannot be read.
+    outage: Option<Instant>,
+    /// The client was told of the outage.
+    is_told: bool,
+}
+
+impl Follower {
+    /// `is_old`: the task ran before the client came. Of others it gets all lines, however few of the past it wants.
+    fn new(gather: Arc<Gather>, task_id: String, is_old: bool) -> Follower {
+        let mut query = gather.query.clone();
+        query.set("timestamps", "1".to_string());
+        if !is_old {
+            query.remove("tail");
+        }
+        Follower {
+            gather,
+            task_id,
+            query,
+            log: None,
+            opened: None,
+            outage: None,
+            is_told: false,
+        }
+    }
+
+    /// Until the log was read to its end after the task had ended.
+    async fn run(mut self) {
+        let mut pause = PAUSE;
+        while let Some(task) = self.task_to_read().await {
+            let read = self.read(&task).await;
+            if self.has_gone_on() {
+                (self.outage, self.is_told, pause) = (None, false, PAUSE);
+            }
+            let is_over = has_ended(&task) && !read.as_ref().is_err_and(will_pass);
+            if let Err(error) = &read {
+                self.miss(&task, error, is_over).await;
+            }
+            if is_over {
+                return;
+            }
+            self.task_ended(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Whether the last stream had lines, or lasted. The next one begins behind it.
+    fn has_gone_on(&mut self) -> bool {
+        let has_lasted = self.opened.take().is_some_and(|at| at.elapsed() > HICCUP);
+        let Some(since) = self.log.as_mut().and_then(Rewriter::resume) else {
+            return has_lasted;
+        };
+        let has_lines = since != self.query.get("since");
+        self.query.remove("tail");
+        self.query.set("since", since);
+        has_lines || has_lasted
+    }
+
+    async fn read(&mut self, task: &Task) -> Result<(), LogError> {
+        let mut source = self.gather.open(task, &self.query).await?;
+        self.opened = Some(Instant::now());
+        let log = self.log.get_or_insert_with(|| {
+            let mut log = Rewriter::new(self.gather.style(task, true));
+            if self.query.get("tail").parse::<u64>().is_ok() {
+                // The client does not want all that was before, also if the log breaks off before its first line.
+                log.begin(now());
+            }
+            log
+        });
+        self.gather.copy(&mut source, log).await
+    }
+
+    /// Tells the client once that it misses something.
+    async fn miss(&mut self, task: &Task, error: &LogError, is_final: bool) {
+        let since = *self.outage.get_or_insert_with(Instant::now);
+        if !self.is_told && (is_final || since.elapsed() > HICCUP) {
+            self.is_told = true;
+            self.gather.say_missing(task, error).await;
+        }
+    }
+
+    /// Waits until there is something to read; `None` when there never will be.
+    async fn task_to_read(&mut self) -> Option<Arc<Task>> {
+        let mut states = self.gather.manager.state();
+        loop {
+            let state = states.borrow_and_update().clone();
+            let task = state.tasks.get(&self.task_id)?;
+            match next(&state, task) {
+                Next::Read => return Some(Arc::clone(task)),
+                Next::End => return None,
+                Next::Wait => {}
+                Next::Away if self.is_told => {}
+                Next::Away => {
+                    self.is_told = true;
+                    let error = LogError::NodeAway(task.node_id.clone());
+                    self.gather.say_missing(task, &error).await;
+                }
+            }
+            states.changed().await.ok()?;
+        }
+    }
+
+    /// Waits for the task's end, but no longer than `limit`.
+    async fn task_ended(&self, limit: Duration) {
+        let mut states = self.gather.manager.state();
+        let is_over = |task: &Arc<Task>| has_ended(task);
+        let ended = states.wait_for(|state| state.tasks.get(&self.task_id).is_none_or(is_over));
+        // Whichever came first, the log is looked at again.
+        drop(tokio::time::timeout(limit, ended).await);
+    }
+}
+
+/// The node and its log are there, but not within reach.
+fn will_pass(error: &LogError) -> bool {
+    match error {
+        LogError::NodeAway(_) | LogError::Broken(_) | LogError::NoLeader => true,
+        LogError::Unreadable(_) => false,
+    }
+}
+
+/// This manager ends before the logs do.
+pub(super) struct Stopped;
+
+/// Follows the logs of all selected tasks, and of tasks that start later.
+pub async fn follow_all(gather: &Arc<Gather>) -> Result<(), Stopped> {
+    let mut states = gather.manager.state();
+    let mut known: BTreeSet<String> = BTreeSet::new();
+    let mut is_first = true;
+    let mut logs = JoinSet::new();
+    loop {
+        let state = states.borrow_and_update().clone();
+        known.retain(|id| state.tasks.contains_key(id));
+        for task in gather.selector.tasks(&state) {
+            if known.insert(task.id.clone()) {
+                let is_old = is_first && task.status.state() >= TaskState::Running;
+                logs.spawn(Follower::new(Arc::clone(gather), task.id.clone(), is_old).run());
+            }
+        }
+        is_first = false;
+        let more_may_come = match &gather.selector {
+            Selector::Service(id) => state.services.contains_key(id),
+            Selector::Task(_) => false,
+        };
+        tokio::select! {
+            Some(_) = logs.join_next() => {}
+            changed = states.changed(), if more_may_come => changed.map_err(|_| Stopped)?,
+            else => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{ContainerStatus, Node, NodeState};
+
+    use super::*;
+
+    fn task(state: TaskState, container: bool) -> Task {
+        let mut task = Task {
+            node_id: "n1".to_string(),
+            ..Task::default()
+        };
+        task.status.state = state as i32;
+        task.status.container = container.then(ContainerStatus::default);
+        task
+    }
+
+    #[test]
+    fn a_log_is_read_once_its_container_was_started_and_while_its_node_is_there() {
+        let state = |node: NodeState| {
+            let node = Node {
+                state: node as i32,
+                ..Node::default()
+            };
+            ClusterState {
+                nodes: [("n1".to_string(), Arc::new(node))].into_iter().collect(),
+                ..ClusterState::default()
+            }
+        };
+        let (up, down) = (state(NodeState::Ready), state(NodeState::Down));
+        let at = |task: Task| (next(&up, &task), next(&down, &task));
+        // A replacement that waits for the restart delay has a container already.
+        assert_eq!(at(task(TaskState::Ready, true)), (Next::Wait, Next::Wait));
+        assert_eq!(at(task(TaskState::Starting, true)), (Next::Read, Next::Away));
+        assert_eq!(at(task(TaskState::Running, true)), (Next::Read, Next::Away));
+        assert_eq!(at(task(TaskState::Failed, true)), (Next::Read, Next::End));
+        assert_eq!(at(task(TaskState::Rejected, false)), (Next::End, Next::End));
+    }
+}

@@ -1,0 +1,162 @@
+//! Selects the tasks for `docker service logs`, and merges their logs. Writes the warning "incomplete log stream".
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use skep_manager::LogError;
+use skep_manager::Manager;
+use skep_model::{Task, TaskState};
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::source::Source;
+use crate::Api;
+use crate::answer::BoxError;
+use crate::core::log::{Rewriter, STDERR, SYSTEM_ERROR, Style, details};
+use crate::core::query::Query;
+
+/// Whose logs.
+pub enum Selector {
+    Service(String),
+    Task(String),
+}
+
+impl Selector {
+    pub(super) fn tasks(&self, state: &ClusterState) -> Vec<Arc<Task>> {
+        match self {
+            Selector::Service(id) => {
+                let tasks = state.tasks.values().filter(|task| task.service_id == *id);
+                tasks.cloned().collect()
+            }
+            Selector::Task(id) => state.tasks.get(id).cloned().into_iter().collect(),
+        }
+    }
+}
+
+/// What a client asked for, and where its bytes go.
+pub struct Gather {
+    pub api: Arc<Api>,
+    pub manager: Arc<Manager>,
+    pub own_node: String,
+    pub selector: Selector,
+    /// Of the Engine's `/containers/{id}/logs`.
+    pub query: Query,
+    pub details: bool,
+    pub timestamps: bool,
+    pub follow: bool,
+    pub tty: bool,
+    pub sender: mpsc::Sender<Result<Bytes, BoxError>>,
+}
+
+impl Gather {
+    /// What there is now. A log that cannot be read is named at the end.
+    pub(super) async fn read_all(self: &Arc<Self>) {
+        let state = self.manager.state().borrow().clone();
+        let is_one = matches!(self.selector, Selector::Task(_));
+        let mut failures = BTreeSet::new();
+        let mut logs = JoinSet::new();
+        for task in self.selector.tasks(&state) {
+            // Swarm leaves out what does not run yet.
+            let has_log =
+                task.status.container.is_some() && (is_one || task.status.state() >= TaskState::Running);
+            if !task.node_id.is_empty() && has_log {
+                logs.spawn(Arc::clone(self).read(task));
+            } else if task.node_id.is_empty() && is_one {
+                failures.insert(format!("task {} has not been scheduled", task.id));
+            }
+        }
+        while let Some(ended) = logs.join_next().await {
+            if let Ok(Err(error)) = ended {
+                failures.insert(error.to_string());
+            }
+        }
+        if !failures.is_empty() {
+            self.say_incomplete(failures.into_iter().collect()).await;
+        }
+    }
+
+    async fn read(self: Arc<Self>, task: Arc<Task>) -> Result<(), LogError> {
+        let mut source = self.open(&task, &self.query).await?;
+        let mut log = Rewriter::new(self.style(&task, self.timestamps));
+        self.copy(&mut source, &mut log).await
+    }
+
+    /// The task's log as its Engine answers `query`.
+    pub(super) async fn open(&self, task: &Task, query: &Query) -> Result<Source, LogError> {
+        let container = task.status.container.as_ref();
+        let container = container.map_or("", |status| &status.container_id);
+        let query = query.encode();
+        if task.node_id == self.own_node {
+            return Source::here(&self.api.engine, container, &query).await;
+        }
+        let pieces = self.manager.node_log(&task.node_id, container, &query).await?;
+        Ok(Source::There(pieces))
+    }
+
+    /// Hands everything on until the source ends.
+    pub(super) async fn copy(&self, source: &mut Source, log: &mut Rewriter) -> Result<(), LogError> {
+        while let Some(piece) = source.next().await {
+            self.say(log.take(&piece?)).await;
+            if log.is_overfull() {
+                return Err(LogError::Unreadable(
+                    "the log has a line that is too long".to_string(),
+                ));
+            }
+        }
+        self.say(log.end()).await;
+        Ok(())
+    }
+
+    /// `timed`: the Engine was asked for times.
+    pub(super) fn style(&self, task: &Task, timed: bool) -> Style {
+        Style {
+            details: if self.details { details(task) } else { Vec::new() },
+            timed,
+            timestamps: self.timestamps,
+            tty: self.tty,
+        }
+    }
+
+    /// Tells who follows what is missing. The other logs go on, so it cannot wait for the end.
+    pub(super) async fn say_missing(&self, task: &Task, error: &LogError) {
+        let mut notice = Vec::new();
+        let text = format!("{}\n", incomplete(&[error.to_string()]));
+        self.style(task, false)
+            .write(STDERR, text.as_bytes(), &mut notice);
+        self.say(notice).await;
+    }
+
+    /// As Swarm ends a stream that lacks something (swarmkit manager/logbroker/subscription.go Err, moby
+    /// daemon/server/httputils/logstream). The CLI prints what came before and fails with this.
+    pub(super) async fn say_incomplete(&self, reasons: Vec<String>) {
+        let text = format!(
+            "Error grabbing logs: rpc error: code = Unknown desc = {}\n",
+            incomplete(&reasons)
+        );
+        let style = Style {
+            details: Vec::new(),
+            timed: false,
+            timestamps: false,
+            tty: self.tty,
+        };
+        let mut frame = Vec::new();
+        style.write(SYSTEM_ERROR, text.as_bytes(), &mut frame);
+        self.say(frame).await;
+    }
+
+    async fn say(&self, bytes: Vec<u8>) {
+        if !bytes.is_empty() && self.sender.send(Ok(Bytes::from(bytes))).await.is_err() {
+            // `run` ends at the same moment.
+            tracing::debug!("the reader of a log went away");
+        }
+    }
+}
+
+fn incomplete(reasons: &[String]) -> String {
+    format!(
+        "warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}",
+        reasons.join(", ")
+    )
+}

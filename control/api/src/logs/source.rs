@@ -1,0 +1,84 @@
+//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an empty log. A request for
+//! another node's log goes through the leader. The log itself comes directly from the node to this manager.
+
+use std::path::Path;
+
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::header::HOST;
+use hyper::{Request, StatusCode};
+use skep_manager::LogError;
+use tokio::sync::mpsc;
+
+use crate::answer::empty_body;
+use crate::core::query::encode;
+use crate::io::engine::{Engine, read};
+
+/// A log being read.
+pub enum Source {
+    Here(Incoming),
+    There(mpsc::Receiver<Result<Vec<u8>, LogError>>),
+    /// The container is gone, and its log with it.
+    Nothing,
+}
+
+impl Source {
+    /// The log of a container of this node's Engine.
+    pub async fn here(engine: &Engine, container_id: &str, query: &str) -> Result<Source, LogError> {
+        let unreadable = |error: &dyn std::error::Error| LogError::Unreadable(error.to_string());
+        let path = format!("/containers/{}/logs?{query}", encode(container_id));
+        let request = Request::get(&path)
+            .header(HOST, "docker")
+            .body(empty_body())
+            .map_err(|error| unreadable(&error))?;
+        let response = engine.send(request).await.map_err(|error| unreadable(&error))?;
+        match response.status() {
+            StatusCode::OK => Ok(Source::Here(response.into_body())),
+            // Of one that is being removed the Engine says that it is in conflict.
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(Source::Nothing),
+            status => {
+                let body = read(response.into_body(), &path).await.unwrap_or_default();
+                let message: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+                let text = message["message"].as_str().map(str::to_string);
+                Err(LogError::Unreadable(text.unwrap_or_else(|| status.to_string())))
+            }
+        }
+    }
+
+    /// The next piece; `None` at the end.
+    pub async fn next(&mut self) -> Option<Result<Vec<u8>, LogError>> {
+        match self {
+            Source::Nothing => None,
+            Source::There(pieces) => pieces.recv().await,
+            Source::Here(body) => Some(match body.frame().await? {
+                Ok(frame) => Ok(frame.data_ref().map_or(&[][..], |data| data).to_vec()),
+                Err(error) => Err(LogError::Unreadable(error.to_string())),
+            }),
+        }
+    }
+}
+
+/// The log of a container of the Engine on `socket`, for a manager elsewhere: each piece as the Engine sent it. `send`
+/// says whether more is wanted.
+pub async fn container_log<F>(
+    socket: &Path,
+    container_id: &str,
+    query: &str,
+    mut send: impl FnMut(Vec<u8>) -> F,
+) -> Result<(), LogError>
+where
+    F: Future<Output = bool>,
+{
+    /// Below the limit of `Logs/Publish` in `control/build.rs`.
+    const MAX_CHUNK: usize = 64 << 10;
+    let engine = Engine::new(socket.to_path_buf());
+    let mut source = Source::here(&engine, container_id, query).await?;
+    while let Some(piece) = source.next().await {
+        for chunk in piece?.chunks(MAX_CHUNK) {
+            if !send(chunk.to_vec()).await {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}

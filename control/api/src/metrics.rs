@@ -1,0 +1,57 @@
+//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/src/metrics.rs` serves the metrics, and
+//! answers the `GET` request for a node's own status.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::json;
+use skep_orchestrator::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::swarm::set_labels;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Switch {
+    /// Address and port; absent: no node serves metrics.
+    listen: Option<String>,
+    /// Who may read them, as in `skep ingress allow`; absent: clients with private addresses.
+    allow: Option<String>,
+}
+
+/// Answers what nodes will say in a moment.
+pub async fn switch(api: &Api, body: Incoming) -> Answer {
+    let Switch {
+        listen: address,
+        allow,
+    } = read_own_json(body).await?;
+    let address = address
+        .map(|text| listen(&text))
+        .transpose()
+        .map_err(bad_request)?;
+    if let Some(text) = &allow {
+        allowed(text).map_err(bad_request)?;
+    }
+    if let Some(address) = address {
+        let (_, state) = api.fresh_state().await?;
+        if let Some(service) = publisher(&state, address.port()) {
+            let port = address.port();
+            let text = format!("service {service} publishes port {port}: choose another one with --listen");
+            return Err(fail(StatusCode::CONFLICT, text));
+        }
+    }
+    let labels = [
+        (LISTEN, address.map(|address| address.to_string())),
+        (ALLOW, allow.filter(|_| address.is_some())),
+    ];
+    let given = labels
+        .iter()
+        .filter_map(|(name, value)| Some((name.to_string(), value.clone()?)));
+    let settings = settings(&given.collect());
+    set_labels(api, labels.into()).await?;
+    ok(&json!({
+        "listen": settings.as_ref().map(|settings| &settings.listen),
+        "allowed": settings.iter().flat_map(|settings| &settings.allowed).map(|network| network.net().to_string()).collect::<Vec<_>>(),
+    }))
+}

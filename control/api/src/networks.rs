@@ -1,0 +1,226 @@
+//! Handles `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides
+//! the local Docker networks that represent swarm networks. Refuses wrong drivers and names ("network with name ... already exists").
+//! `networks/plugin.rs` handles plugin drivers. `swarm/src/core/apply/network.rs` handles subnets, gateways and the error "in use by".
+
+mod connect;
+mod inspect;
+pub mod overlays;
+mod plugin;
+mod prune;
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use ipnet::IpNet;
+use serde_json::{Value, json};
+use skep_common::chain;
+use skep_manager::Manager;
+use skep_model::id::object_id;
+use skep_model::{
+    Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
+};
+use skep_orchestrator::labels::Scope;
+
+use crate::answer::{
+    Answer, bad_request, empty, fail, filters, json as json_answer, manager, not_built, ok, parse_json,
+    rpc_error,
+};
+use crate::core::container::is_predefined;
+use crate::core::filter::Filters;
+use crate::core::query::Query;
+use crate::core::shape::network::{driver_of, inspect as shown};
+use crate::core::{older, unbuilt};
+use crate::daemon::ApiError;
+use crate::io::engine::json_of;
+use crate::pass::{Call, pass, pass_with, stream, take_body};
+use crate::{Api, labels};
+use overlays::{by_prefix, manager_for_scope, surely, twins, used_networks};
+
+const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+
+pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+    match (method, segments) {
+        ("GET", ["networks"]) => list(api, call, query).await,
+        ("POST", ["networks", "create"]) => create(api, call).await,
+        ("POST", ["networks", "prune"]) => prune::prune(api, call, query).await,
+        ("GET", ["networks", id]) => inspect::inspect(api, id, call, query).await,
+        ("DELETE", ["networks", id]) => remove(api, id, call).await,
+        ("POST", ["networks", id, "connect"]) => connect::connect(api, id, call).await,
+        ("POST", ["networks", id, "disconnect"]) => connect::disconnect(api, id, call).await,
+        _ => pass(api, call).await,
+    }
+}
+
+async fn list(api: &Api, call: Call, query: &Query) -> Answer {
+    let filters = filters(query, &FILTERS)?;
+    let response = pass_with(api, call, Vec::new()).await?;
+    if response.status() != StatusCode::OK {
+        return Ok(stream(response));
+    }
+    let mut networks: Vec<Value> = json_of(response.into_body(), "/networks").await?;
+    let twins = twins(api.daemon.as_ref());
+    networks.retain(|network| {
+        network["Id"]
+            .as_str()
+            .is_none_or(|id| twins.swarm_id(id).is_none())
+    });
+    let used = used_networks(api);
+    let ours = twins
+        .overlays()
+        .filter(|overlay| chosen(overlay, &filters, &used));
+    networks.extend(ours.map(|overlay| shown(overlay, None)));
+    ok(&networks)
+}
+
+fn chosen(overlay: &NetworkItem, filters: &Filters, used: &dyn Fn(&str) -> bool) -> bool {
+    filters.exact("driver", driver_of(overlay))
+        && filters.exact("scope", "swarm")
+        && filters.exact("type", "custom")
+        && filters.any("id", |part| overlay.network_id.contains(part))
+        && filters.any("name", |part| overlay.name.contains(part))
+        && filters.labels("label", &overlay.labels)
+        && filters.any("dangling", |wanted| {
+            matches!(wanted, "true" | "1") != used(&overlay.network_id)
+        })
+}
+
+async fn create(api: &Api, call: Call) -> Answer {
+    let (call, bytes) = take_body(call).await?;
+    let mut request: NetworkSpec = parse_json(&bytes)?;
+    labels::check(api, Scope::Network, &request.labels, None)?;
+    let taken = || {
+        fail(
+            StatusCode::CONFLICT,
+            format!("network with name {} already exists", request.name),
+        )
+    };
+    // The swarm creates all overlays. It creates other networks only if the client asks for the scope `swarm`.
+    if request.driver != OVERLAY && request.scope != "swarm" {
+        if twins(api.daemon.as_ref())
+            .overlays()
+            .any(|overlay| overlay.name == request.name)
+        {
+            return Err(taken());
+        }
+        return create_local(api, call, &bytes, &request).await;
+    }
+    if plugin::is_asked_for(&request) {
+        return plugin::create(api, call, bytes.to_vec(), &request).await;
+    }
+    let manager = match request.driver.as_str() {
+        OVERLAY => manager(api.daemon.membership())?,
+        _ => manager_for_scope(api)?,
+    };
+    check_drivers(&request)?;
+    if let Some(feature) = unbuilt::of_network(&request) {
+        return Err(not_built(feature));
+    }
+    if !request.name.is_empty() && is_predefined(&request.name) {
+        return Err(fail(
+            StatusCode::FORBIDDEN,
+            format!(
+                "operation is not permitted on predefined {} network",
+                request.name
+            ),
+        ));
+    }
+    if swarm_has(&manager, &request.name).await? || engine_has(api, &request.name).await {
+        return Err(taken());
+    }
+    if request.driver.is_empty() {
+        // The Engine's default.
+        request.driver = "bridge".to_string();
+    }
+    let id = object_id(rand::random());
+    manager
+        .propose(Change::CreateNetwork(CreateNetwork {
+            id: id.clone(),
+            spec: request,
+        }))
+        .await?;
+    json_answer(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
+}
+
+/// A network of this node's Engine.
+async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpec) -> Answer {
+    let engine = api.engine.range().await?.newest;
+    let checked = older::is_left_to_us(call.version, engine, older::ONE_NAME)
+        .then(|| older::with_one_name(bytes))
+        .flatten();
+    let body = checked.unwrap_or_else(|| bytes.to_vec());
+    if plugin::is_asked_for(request) {
+        return plugin::create(api, call, body, request).await;
+    }
+    Ok(stream(pass_with(api, call, body).await?))
+}
+
+/// Texts of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
+fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
+    if request.scope == "local" {
+        let message = "cannot downgrade network scope for overlay networks";
+        return Err(fail(StatusCode::FORBIDDEN, message));
+    }
+    let Some(ipam) = &request.ipam else { return Ok(()) };
+    if !matches!(ipam.driver.as_str(), "" | "default") {
+        let message = format!("error during lookup of plugin {}", ipam.driver);
+        return Err(rpc_error(Code::InvalidArgument, &message));
+    }
+    let mut subnets = ipam.configs.iter().map(|config| config.subnet.as_str());
+    if let Some(wrong) = subnets.find(|s| !s.is_empty() && s.parse::<IpNet>().is_err()) {
+        return Err(bad_request(format!(
+            "Invalid subnet {wrong} : invalid CIDR address: {wrong}"
+        )));
+    }
+    Ok(())
+}
+
+/// Whether the swarm has a network of that name. Another manager may have removed the network a moment ago, or created it.
+async fn swarm_has(manager: &Manager, name: &str) -> Result<bool, ApiError> {
+    manager.barrier().await?;
+    let state = manager.state().borrow().clone();
+    Ok(state
+        .network_named(name)
+        .is_some_and(|network| network.spec.name == name))
+}
+
+/// Whether the Engine has a network of that name that is no twin. While it is down nothing is known to clash.
+async fn engine_has(api: &Api, name: &str) -> bool {
+    let twins = api.daemon.twins();
+    match api.engine.get("/networks").await {
+        Ok((StatusCode::OK, Value::Array(networks))) => networks.iter().any(|network| {
+            network["Name"] == name && network["Id"].as_str().is_some_and(|id| !twins.contains_key(id))
+        }),
+        Ok(_) => false,
+        Err(error) => {
+            tracing::debug!(error = %chain(&error), "looking for networks of the same name");
+            false
+        }
+    }
+}
+
+async fn remove(api: &Api, reference: &str, call: Call) -> Answer {
+    if let Some(name) = predefined_name(reference) {
+        let message =
+            format!("network {reference} ({name}) is a swarm predefined network and cannot be removed");
+        return Err(rpc_error(Code::FailedPrecondition, &message));
+    }
+    let known = twins(api.daemon.as_ref());
+    if let Some(overlay) = surely(&known, reference) {
+        return remove_overlay(api, &overlay.network_id).await;
+    }
+    let response = pass(api, call).await;
+    if response
+        .as_ref()
+        .is_ok_and(|response| response.status() == StatusCode::NOT_FOUND)
+        && let Some(overlay) = by_prefix(api, reference).await?
+    {
+        return remove_overlay(api, &overlay.network_id).await;
+    }
+    response
+}
+
+async fn remove_overlay(api: &Api, id: &str) -> Answer {
+    manager(api.daemon.membership())?
+        .propose(Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
+        .await?;
+    empty(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,102 @@
+//! Finds a swarm network by name or id, together with its *twin*, the local Docker network that represents it. Checks whether a
+//! network is in use. Also finds the manager that creates new networks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use skep_manager::Manager;
+use skep_model::NetworkItem;
+use skep_orchestrator::assign::network_item;
+use skep_orchestrator::state::ClusterState;
+
+use crate::Api;
+use crate::answer::{bad_request, fail, look_up, manager};
+use crate::core::find;
+use crate::core::twin::Twins;
+use crate::daemon::{ApiError, Membership, NodeDaemon};
+
+/// Docker's answer to the scope `swarm` on a node that is in no swarm.
+pub(super) const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
+
+/// The overlays this node knows and their twins: all of the swarm's on a manager, those it hosts on a worker.
+pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
+    let overlays: BTreeMap<String, NetworkItem> = match daemon.membership() {
+        Membership::Manager(_, manager) => {
+            let state = manager.state().borrow().clone();
+            let overlays = state
+                .networks
+                .values()
+                .map(|network| network_item(&state, network));
+            overlays
+                .map(|overlay| (overlay.network_id.clone(), overlay))
+                .collect()
+        }
+        _ => daemon.items().networks.clone(),
+    };
+    Twins::new(daemon.twins(), overlays)
+}
+
+/// The overlay that a reference means for sure: by full id, name, or a part of its twin's id.
+pub fn surely<'a>(twins: &'a Twins, reference: &str) -> Option<&'a NetworkItem> {
+    twins
+        .exact(reference)
+        .or_else(|| twins.by_engine_prefix(reference))
+}
+
+/// The overlay whose id begins so, once the Engine has said that it knows no such network.
+pub(super) async fn by_prefix(api: &Api, reference: &str) -> Result<Option<NetworkItem>, ApiError> {
+    let found: Vec<NetworkItem> = twins(api.daemon.as_ref()).by_prefix(reference).cloned().collect();
+    match found.as_slice() {
+        [] => {}
+        [one] => return Ok(Some(one.clone())),
+        many => {
+            return Err(bad_request(format!(
+                "network {reference} is ambiguous ({} matches found)",
+                many.len()
+            )));
+        }
+    }
+    let Membership::Manager(_, manager) = api.daemon.membership() else {
+        return Ok(None);
+    };
+    let found = look_up(&manager, |state| find::network(state, reference)).await;
+    Ok(found.ok().map(|(state, network)| network_item(&state, &network)))
+}
+
+/// Whether a service, task or container of the swarm uses a network. A worker knows only networks in use.
+pub(super) fn used_networks(api: &Api) -> Box<dyn Fn(&str) -> bool + Send + Sync> {
+    let Membership::Manager(_, manager) = api.daemon.membership() else {
+        return Box::new(|_| true);
+    };
+    let state = manager.state().borrow().clone();
+    Box::new(move |id| is_used(&state, id))
+}
+
+fn is_used(state: &ClusterState, id: &str) -> bool {
+    let asked = |service: &skep_model::ServiceSpec| {
+        let mut all = service.task.networks.iter().chain(&service.networks);
+        all.any(|network| network.target == id)
+    };
+    state.services.values().any(|service| asked(&service.spec))
+        || state
+            .tasks
+            .values()
+            .any(|task| task.networks.iter().any(|n| n.network_id == id))
+        || state
+            .attachments
+            .values()
+            .any(|attachment| attachment.network.network_id == id)
+}
+
+/// The manager that creates a network of the scope `swarm`, or Docker's error on other nodes (moby daemon/libnetwork/controller.go).
+pub(super) fn manager_for_scope(api: &Api) -> Result<Arc<Manager>, ApiError> {
+    let message = match api.daemon.membership() {
+        Membership::Inactive => NO_SWARM,
+        Membership::Worker(_) => {
+            "Cannot create a multi-host network from a worker node. Please create the network from a manager node."
+        }
+        other => return manager(other),
+    };
+    Err(fail(StatusCode::FORBIDDEN, message))
+}

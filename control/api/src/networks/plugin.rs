@@ -1,0 +1,66 @@
+//! Handles `docker network create` with a plugin's driver. If the network has local scope, the Docker Engine creates it. If it has
+//! swarm scope, Skep refuses it. Where Swarm would refuse the network too, Skep returns Swarm's error ("legacy plugin ... is not
+//! supported in swarm mode").
+//!
+//! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for either fact, so Skep infers
+//! both from the Engine's errors.
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use skep_model::{Code, NetworkSpec, OVERLAY};
+
+use super::overlays::{NO_SWARM, manager_for_scope};
+use crate::Api;
+use crate::answer::{Answer, json as json_answer, not_built, rpc_error};
+use crate::core::json::with_member;
+use crate::core::query::encode;
+use crate::daemon::Membership;
+use crate::io::engine::json_of;
+use crate::pass::{Call, pass_with, stream};
+
+/// How the Engine refuses the scope `local` for a driver of global scope, before it calls the driver.
+const IS_GLOBAL: &str = "cannot downgrade network scope";
+
+/// Whether the network's driver is none of the Engine's own. A configuration network has no driver.
+pub fn is_asked_for(request: &NetworkSpec) -> bool {
+    let built_in = ["bridge", "host", "ipvlan", "macvlan", OVERLAY, ""];
+    !request.config_only && !built_in.contains(&request.driver.as_str())
+}
+
+/// Passes the request on to the Engine, and answers in the swarm's place if the network is meant for all nodes.
+pub async fn create(api: &Api, call: Call, body: Vec<u8>, request: &NetworkSpec) -> Answer {
+    let membership = api.daemon.membership();
+    let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));
+    let (body, for_all_nodes) = match request.scope.as_str() {
+        "swarm" => (body, NO_SWARM),
+        // Without a scope, a newer Engine would create the network of a global driver on this node alone.
+        "" if is_member => (
+            with_member(&body, "Scope", json!("local")).unwrap_or(body),
+            IS_GLOBAL,
+        ),
+        _ => return Ok(stream(pass_with(api, call, body).await?)),
+    };
+    let response = pass_with(api, call, body).await?;
+    if response.status() != StatusCode::FORBIDDEN {
+        return Ok(stream(response));
+    }
+    let answer: Value = json_of(response.into_body(), "/networks").await?;
+    if !answer["message"]
+        .as_str()
+        .is_some_and(|text| text.starts_with(for_all_nodes))
+    {
+        return json_answer(StatusCode::FORBIDDEN, &answer);
+    }
+    manager_for_scope(api)?;
+    let driver = &request.driver;
+    // The Engine lists only the plugins that `docker plugin install` has installed.
+    let (installed, _) = api
+        .engine
+        .get(&format!("/plugins/{}/json", encode(driver)))
+        .await?;
+    if installed == StatusCode::OK {
+        return Err(not_built("a network of the swarm with the driver of a plugin"));
+    }
+    let message = format!("legacy plugin {driver} of type NetworkDriver is not supported in swarm mode");
+    Err(rpc_error(Code::InvalidArgument, &message))
+}

@@ -1,0 +1,110 @@
+//! `docker network prune`, with the filters `until` and `label`. On a manager, it also removes unused overlay networks.
+
+use std::collections::BTreeMap;
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use skep_common::chain;
+use skep_model::{Change, GWBRIDGE, RemoveNetwork, Timestamp};
+use skep_orchestrator::duration;
+
+use super::overlays::{twins, used_networks};
+use crate::Api;
+use crate::answer::{Answer, bad_request, filters, ok};
+use crate::core::filter::Filters;
+use crate::core::query::{Query, encode};
+use crate::core::time::seconds;
+use crate::core::twin::Twins;
+use crate::daemon::{ApiError, Membership};
+use crate::events::now;
+use crate::io::engine::json_of;
+use crate::pass::{Call, pass_with, stream};
+
+/// Prunes the Engine's networks one by one, so that twins nobody uses at the moment stay, and on a manager the
+/// overlays that nothing uses.
+pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
+    let filters = filters(query, &["label", "label!", "until"])?;
+    let until = until(&filters)?;
+    let known = twins(api.daemon.as_ref());
+    let mut deleted: Vec<Value> = Vec::new();
+    let is_member = matches!(
+        api.daemon.membership(),
+        Membership::Manager(..) | Membership::Worker(_)
+    );
+    if known.is_empty() && !is_member {
+        let response = pass_with(api, call, Vec::new()).await?;
+        if response.status() != StatusCode::OK {
+            return Ok(stream(response));
+        }
+        let answer: Value = json_of(response.into_body(), "/networks").await?;
+        deleted.extend(
+            answer["NetworksDeleted"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+    } else {
+        deleted.extend(prune_engine(api, &known, &filters, until).await?);
+    }
+    if let Membership::Manager(_, manager) = api.daemon.membership() {
+        let used = used_networks(api);
+        let unused = known
+            .overlays()
+            .filter(|overlay| !overlay.ingress && overlay.created_at <= until && !used(&overlay.network_id));
+        for overlay in unused.filter(|overlay| filters.prunes(&overlay.labels)) {
+            let id = overlay.network_id.clone();
+            match manager.propose(Change::RemoveNetwork(RemoveNetwork { id })).await {
+                Ok(_) => deleted.push(Value::String(overlay.name.clone())),
+                Err(error) => tracing::debug!(error = %chain(&error), network = overlay.name, "not pruned"),
+            }
+        }
+    }
+    ok(&json!({"NetworksDeleted": deleted}))
+}
+
+/// What is younger stays. A point in time, or how long ago that is (moby daemon/prune.go getUntilFromPruneFilters).
+fn until(filters: &Filters) -> Result<Timestamp, ApiError> {
+    let text = match filters.get("until") {
+        [] => return Ok(Timestamp::MAX),
+        [text] => text,
+        _ => return Err(bad_request("more than one until filter specified")),
+    };
+    let ago = duration::parse(text).map(|age| now().saturating_sub(age));
+    ago.or_else(|| seconds(text))
+        .ok_or_else(|| bad_request(format!("failed to parse value as time or duration: {text:?}")))
+}
+
+async fn prune_engine(
+    api: &Api,
+    known: &Twins,
+    filters: &Filters,
+    until: Timestamp,
+) -> Result<Vec<Value>, ApiError> {
+    let path = format!(
+        "/networks?filters={}",
+        encode(r#"{"dangling":["true"],"type":["custom"]}"#)
+    );
+    let (_, networks) = api.engine.get(&path).await?;
+    let mut deleted = Vec::new();
+    for network in networks.as_array().into_iter().flatten() {
+        let id = network["Id"].as_str().unwrap_or("");
+        let labels: BTreeMap<String, String> =
+            serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
+        let created = network["Created"].as_str().and_then(seconds);
+        let is_young = created.is_none_or(|created| created > until);
+        // Containers on overlays use docker_gwbridge without having an endpoint on it.
+        let is_needed = known.swarm_id(id).is_some() || network["Name"] == GWBRIDGE;
+        if is_needed || is_young || !filters.prunes(&labels) {
+            continue;
+        }
+        let (status, _) = api
+            .engine
+            .ask(hyper::Method::DELETE, &format!("/networks/{id}"), None)
+            .await?;
+        if status.is_success() {
+            deleted.push(network["Name"].clone());
+        }
+    }
+    Ok(deleted)
+}

@@ -1,0 +1,170 @@
+//! Handles `docker node ls` (with filters), `inspect`, `update`, `promote`, `demote` and `rm`. Decides when a manager is shown as
+//! unreachable. Refuses a demotion that would lose the quorum. Limits how long a promotion waits for an earlier demotion.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::USER_AGENT;
+use hyper::{HeaderMap, StatusCode};
+use skep_manager::Manager;
+use skep_model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
+use skep_orchestrator::address::Subnets;
+use skep_orchestrator::labels::Scope;
+use skep_orchestrator::state::ClusterState;
+
+use crate::answer::{
+    Answer, bad_request, empty, filters, list_of, look_up, manager, ok, read_json, version_index,
+};
+use crate::core::find;
+use crate::core::query::Query;
+use crate::core::shape::Labels;
+use crate::core::shape::node::{ManagerStatus, NodeShape, TlsInfos, node_shape};
+use crate::{Api, labels};
+
+/// How long a promotion waits for the end of a demotion.
+const DEMOTION: Duration = Duration::from_secs(15);
+
+/// A member of Raft, or one that left without being demoted. Not one that was promoted and does not run yet.
+pub(super) fn is_manager(node: &Node) -> bool {
+    node.raft_id != 0 && (!node.manager_address.is_empty() || node.state() == NodeState::Down)
+}
+
+/// One that left the swarm has no address as a manager any more.
+fn is_reachable(manager: &Manager, node: &Node) -> bool {
+    !node.manager_address.is_empty() && manager.reachable(node.raft_id)
+}
+
+/// Who asks about nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reader {
+    /// The `docker` command, which prints any word as a manager's status.
+    Cli,
+    /// A program, which may know only Swarm's three words.
+    Program,
+}
+
+impl Reader {
+    pub fn of(headers: &HeaderMap) -> Reader {
+        match headers.get(USER_AGENT) {
+            Some(agent) if agent.as_bytes().starts_with(b"Docker-Client/") => Reader::Cli,
+            _ => Reader::Program,
+        }
+    }
+}
+
+fn shape<'a>(
+    manager: &Manager,
+    tls: Option<&'a TlsInfos>,
+    subnets: &Subnets,
+    node: &Node,
+    reader: Reader,
+) -> NodeShape<'a> {
+    let leader = manager.leader().borrow().clone();
+    let joining = manager.joining(node.raft_id);
+    let status = is_manager(node).then(|| ManagerStatus {
+        leader: leader.is_some_and(|leader| leader.raft_id == node.raft_id),
+        reachability: match joining {
+            Some(percent) if reader == Reader::Cli => format!("joining ({percent}%)"),
+            Some(_) => "unknown".to_string(),
+            None if is_reachable(manager, node) => "reachable".to_string(),
+            None => "unreachable".to_string(),
+        },
+        addr: node.manager_address.clone(),
+    });
+    let mut notes = subnets.overlaps(node);
+    notes.extend(
+        joining.map(|percent| format!("joins as a manager, and has copied {percent}% of the swarm's data")),
+    );
+    node_shape(node, tls, status, notes)
+}
+
+pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let filters = filters(
+        query,
+        &["id", "name", "label", "node.label", "role", "membership"],
+    )?;
+    for role in filters.get("role") {
+        Role::parse(role).ok_or_else(|| bad_request(format!("Invalid role filter: '{role}'")))?;
+    }
+    for membership in filters.get("membership") {
+        if !["accepted", "pending"].contains(&membership.as_str()) {
+            return Err(bad_request(format!("Invalid membership filter: '{membership}'")));
+        }
+    }
+    let state = manager.state().borrow().clone();
+    let none = Labels::new();
+    let nodes = state.nodes.values().filter(|node| {
+        let description = node.description.as_ref();
+        filters.prefix("id", &node.id)
+            && filters.prefix("name", description.map_or("", |d| d.hostname.as_str()))
+            && filters.labels("label", description.map_or(&none, |d| &d.engine_labels))
+            && filters.labels("node.label", &node.spec.labels)
+            && filters.exact("role", node.spec.role().word())
+            && filters.exact("membership", "accepted")
+    });
+    let subnets = Subnets::of(&state);
+    let tls = state.cluster.as_deref().map(TlsInfos::of);
+    list_of(nodes.map(|node| shape(&manager, tls.as_ref(), &subnets, node, reader)))
+}
+
+pub async fn inspect(api: &Api, reference: &str, reader: Reader) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let (state, node) = look_up(&manager, |state| find::node(state, reference)).await?;
+    let tls = state.cluster.as_deref().map(TlsInfos::of);
+    ok(&shape(
+        &manager,
+        tls.as_ref(),
+        &Subnets::of(&state),
+        &node,
+        reader,
+    ))
+}
+
+pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -> Answer {
+    let spec: NodeSpec = read_json(body).await?;
+    let version = version_index(query, "node")?;
+    let manager = manager(api.daemon.membership())?;
+    let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
+    labels::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
+    let role = spec.role();
+    if role == Role::Worker && node.spec.role() == Role::Manager {
+        manager.check_removal(node.raft_id).await?;
+    }
+    if role == Role::Manager && node.spec.role() == Role::Worker {
+        demoted(&manager, &node.id).await;
+    }
+    manager
+        .propose(Change::UpdateNode(UpdateNode {
+            id: node.id.clone(),
+            version,
+            spec,
+        }))
+        .await?;
+    empty(StatusCode::OK)
+}
+
+/// A node that was just demoted can be promoted as soon as it is no Raft member any more.
+async fn demoted(manager: &Manager, node_id: &str) {
+    let mut state = manager.state();
+    let is_done = |state: &Arc<ClusterState>| state.nodes.get(node_id).is_none_or(|node| node.raft_id == 0);
+    if tokio::time::timeout(DEMOTION, state.wait_for(is_done))
+        .await
+        .is_err()
+    {
+        tracing::debug!(node_id, "the node is still being demoted");
+    }
+}
+
+pub async fn remove(api: &Api, reference: &str, query: &Query) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
+    manager
+        .propose(Change::RemoveNode(RemoveNode {
+            id: node.id.clone(),
+            force: query.flag("force"),
+        }))
+        .await?;
+    empty(StatusCode::OK)
+}

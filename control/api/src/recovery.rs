@@ -1,0 +1,119 @@
+//! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's backup key.
+//! `swarm/src/core/backup.rs` defines the backup file.
+//!
+//! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
+
+use http_body_util::{BodyExt, Limited};
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::json;
+use skep_model::id::object_id;
+use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec};
+use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
+use skep_orchestrator::state::ClusterState;
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, fail, full_body, ok, read_own_json, typed};
+use crate::daemon::ApiError;
+use crate::events::now;
+
+/// Larger than any state that managers can send to each other.
+const LARGEST_BACKUP: usize = 2 << 30;
+
+/// `path`: behind `/skep/`.
+pub async fn answer(api: &Api, path: &[&str], body: Incoming) -> Answer {
+    api.daemon.started().await;
+    match path {
+        ["backup"] => backup(api, None).await,
+        ["backup", "own-key"] => backup(api, Some(own_key(body).await?)).await,
+        ["backup", "key"] => key(api, body).await,
+        ["restore"] => restore(api, body).await,
+        ["reconnect"] => ok(&api.daemon.reconnect(read_own_json(body).await?).await?),
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+fn stored_key(state: &ClusterState) -> Result<Option<BackupKey>, ApiError> {
+    BackupKey::of(state).map_err(|error| {
+        let text = format!("the secret {KEY_SECRET}: {error}. Remove that secret to get a new key");
+        fail(StatusCode::CONFLICT, text)
+    })
+}
+
+fn no_key() -> ApiError {
+    let text =
+        "the swarm has no backup key: run `skep backup --show-key`, and keep the key outside of the swarm";
+    fail(StatusCode::CONFLICT, text)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyBody {
+    /// Makes a key if the swarm has none. Only for callers that show the key to a person.
+    create: bool,
+}
+
+async fn key(api: &Api, body: Incoming) -> Answer {
+    let KeyBody { create } = read_own_json(body).await?;
+    let (manager, state) = api.fresh_state().await?;
+    match stored_key(&state)? {
+        Some(key) => return ok(&json!({"key": key.text(), "is_new": false})),
+        None if !create => return Err(no_key()),
+        None => {}
+    }
+    let key = BackupKey::new(rand::random()).text();
+    let change = CreatePayload {
+        kind: PayloadKind::Secret.into(),
+        id: object_id(rand::random()),
+        spec: PayloadSpec {
+            name: KEY_SECRET.to_string(),
+            data: key.clone().into(),
+            ..PayloadSpec::default()
+        },
+    };
+    manager.propose(Change::CreatePayload(change)).await?;
+    ok(&json!({"key": key, "is_new": true}))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnKeyBody {
+    key: String,
+}
+
+/// `skep migrate undo` brings its own key, so that reading the state does not change the swarm.
+async fn own_key(body: Incoming) -> Result<BackupKey, ApiError> {
+    let OwnKeyBody { key } = read_own_json(body).await?;
+    BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
+}
+
+/// The backup contains every change that was answered before. A manager without a leader cannot promise that, and refuses.
+async fn backup(api: &Api, own_key: Option<BackupKey>) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let key = match own_key {
+        Some(key) => key,
+        None => stored_key(&state)?.ok_or_else(no_key)?,
+    };
+    let backup = Backup {
+        made_at: now(),
+        node_id: api.manager_id(),
+        state: ClusterState::clone(&state),
+    };
+    let sealed = tokio::task::spawn_blocking(move || backup.seal(&key, rand::random())).await;
+    let sealed = sealed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let file = sealed.map_err(|error| fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(typed(StatusCode::OK, "application/octet-stream", full_body(file)))
+}
+
+/// The body is one line of JSON, followed by the backup.
+async fn restore(api: &Api, body: Incoming) -> Answer {
+    let body = Limited::new(body, LARGEST_BACKUP).collect().await;
+    let body = body.map_err(|error| bad_request(format!("reading the request body: {error}")))?;
+    let body = body.to_bytes();
+    let end = body.iter().position(|byte| *byte == b'\n');
+    let end = end.ok_or_else(|| bad_request("the request contains no backup"))?;
+    let request = serde_json::from_slice(&body[..end]);
+    let request = request.map_err(|error| bad_request(format!("invalid JSON: {error}")))?;
+    ok(&api.daemon.restore(request, body.slice(end + 1..)).await?)
+}

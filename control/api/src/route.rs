@@ -1,0 +1,227 @@
+//! Routes each request by method and path, either to a handler or to the Docker Engine. Also decides which requests wait until the
+//! node has started. To add an API request, start here.
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::{Method, Request, StatusCode};
+use skep_model::PayloadKind;
+
+use crate::answer::{Answer, bad_request, fail, manager, ok};
+use crate::core::query::{Query, decode};
+use crate::core::version;
+use crate::pass::{Call, pass};
+use crate::visits::{self, Caller, uid_of};
+use crate::{
+    Api, containers, cron, dns, events, explain, flows, forward, gateway, import, ingress, join_tokens, logs,
+    measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
+    volumes, watch,
+};
+
+/// Splits the target and hands the request to whoever answers it.
+pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
+    let uri = request.uri().clone();
+    let (version, path) = version::split(uri.path()).map_err(|error| bad_request(error.to_string()))?;
+    let raw_query = uri.query().unwrap_or("").to_string();
+    let query = Query::parse(&raw_query);
+    let segments: Vec<String> = path
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .map(|segment| decode(segment, false))
+        .collect();
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let call = Call {
+        version,
+        path: path.to_string(),
+        query: raw_query,
+        request,
+    };
+    let method = call.request.method().clone();
+    if !answers_at_once(&segments) {
+        api.daemon.started().await;
+    }
+    if let Some(Caller::Manager(order)) = call.request.extensions().get().cloned() {
+        visits::check(api, &order, method.as_str(), &segments).await?;
+    }
+    match (method.as_str(), segments.as_slice()) {
+        ("GET" | "HEAD", ["_ping"]) => system::ping(api, &method).await,
+        ("GET", ["version"]) => system::version(api).await,
+        ("GET", ["info"]) => system::info(api).await,
+        ("GET", ["events"]) => events::stream(api, call, &query).await,
+        (
+            _,
+            [
+                "swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs",
+                ..,
+            ],
+        ) => swarm_path(api, method.as_str(), &segments, call, &query).await,
+        (_, ["skep", "ingress", "addresses", ..]) => ingress_path(api, &method, &segments[3..], call).await,
+        ("GET", ["skep", "ingress", "ipv6"]) => ingress::ipv6(api).await,
+        ("POST", ["skep", "ingress", "ipv6"]) => ingress::set_ipv6(api, call.request.into_body()).await,
+        ("GET", ["skep", "ingress", "allow"]) => ingress::allowed(api).await,
+        ("POST", ["skep", "ingress", "allow"]) => ingress::allow(api, call.request.into_body()).await,
+        ("GET", ["skep", "swarm", "encrypt"]) => swarm::encryption(api).await,
+        ("POST", ["skep", "swarm", "encrypt"]) => swarm::encrypt(api, call.request.into_body()).await,
+        ("GET", ["skep", "gateway"]) => gateway::show(api).await,
+        (_, ["skep", "cron", rest @ ..]) => {
+            cron::answer(api, method.as_str(), rest, call.request.into_body()).await
+        }
+        (_, ["skep", "dns", "zones", rest @ ..]) => {
+            dns::answer(api, method.as_str(), rest, call.request.into_body()).await
+        }
+        ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
+        ("GET", ["skep", "forward", reference]) => forward::open(api, reference, &query, call).await,
+        ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
+        ("GET", ["skep", "measures"]) => measures::show(api).await,
+        (_, ["skep", "volumes", rest @ ..]) => {
+            volumes::everywhere::answer(api, &method, rest, &query, uid_of(&call)).await
+        }
+        (_, ["skep", "moves", rest @ ..]) => {
+            volumes::moves::answer(api, method.as_str(), rest, call.request.into_body()).await
+        }
+        ("POST", ["skep", "backups"]) => volumes::backups(api, call).await,
+        ("POST", ["skep", "metrics"]) => metrics::switch(api, call.request.into_body()).await,
+        ("GET", ["skep", "flow"]) => flows::own(api).await,
+        ("GET", ["skep", "flows"]) => flows::show(api).await,
+        ("GET", ["skep", "watch"]) => watch::stream(api, &query).await,
+        ("POST", ["skep", "ui"]) => ui::switch(api, call.request.into_body()).await,
+        ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
+        ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
+        ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
+        ("POST", ["skep", "swarm", "tokens"]) => join_tokens::create(api, call.request.into_body()).await,
+        ("DELETE", ["skep", "swarm", "tokens", id]) => join_tokens::remove(api, id).await,
+        ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
+            recovery::answer(api, &segments[1..], call.request.into_body()).await
+        }
+        ("POST", ["skep", "import"]) => import::propose(api, call.request.into_body()).await,
+        ("GET", ["skep", ..]) => page(api, &segments[1..].join("/")).await,
+        ("POST", ["skep", ..]) => order(api, &segments[1..].join("/")).await,
+        (_, ["networks", ..]) => networks::answer(api, method.as_str(), &segments, call, &query).await,
+        (_, ["volumes", ..]) => volumes::answer(api, method.as_str(), &segments, call, &query).await,
+        (_, ["containers", ..]) => containers::answer(api, method.as_str(), &segments, call, &query).await,
+        (_, ["exec", id, ..]) => visits::exec(api, id, call).await,
+        _ => pass(api, call).await,
+    }
+}
+
+/// Whether only Skep can answer a request, by its path: the Docker Engine knows nothing of the swarm.
+pub fn is_about_the_swarm(target: &str) -> bool {
+    let path = version::split(target).map_or(target, |(_, path)| path);
+    let first = path.split(['/', '?']).find(|segment| !segment.is_empty());
+    let ours = [
+        "swarm", "nodes", "services", "tasks", "secrets", "configs", "skep",
+    ];
+    first.is_some_and(|first| ours.contains(&first))
+}
+
+/// Whether a request changes something of the swarm. What goes to the Engine alone is the Engine's: it gives up a pull or a
+/// build whose client has gone.
+pub fn is_change(method: &Method, target: &str) -> bool {
+    let Ok((_, path)) = version::split(target) else {
+        return false;
+    };
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+    let place = (segments.next(), segments.next());
+    let is_of_the_swarm = match place {
+        (Some("containers"), Some("create")) => true,
+        (Some(first), _) => [
+            "swarm", "nodes", "services", "secrets", "configs", "networks", "skep",
+        ]
+        .contains(&first),
+        (None, _) => false,
+    };
+    is_of_the_swarm && !matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// Pages that depend on the swarm, by the word behind `/skep/`.
+const OF_THE_SWARM: [&str; 17] = [
+    "alert",
+    "backups",
+    "containers",
+    "cron",
+    "dns",
+    "explain",
+    "flow",
+    "flows",
+    "forward",
+    "gateway",
+    "ingress",
+    "measures",
+    "moves",
+    "swarm",
+    "ui",
+    "volumes",
+    "watch",
+];
+
+/// What does not depend on the swarm, or says how it is.
+fn answers_at_once(segments: &[&str]) -> bool {
+    match segments {
+        ["skep", page, ..] => !OF_THE_SWARM.contains(page),
+        ["skep"] | [] => true,
+        [first, ..] => matches!(*first, "_ping" | "version"),
+    }
+}
+
+/// What the `skep` command reads.
+async fn page(api: &Api, path: &str) -> Answer {
+    match api.daemon.page(path).await {
+        Some(page) => ok(&page),
+        None => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+async fn order(api: &Api, path: &str) -> Answer {
+    match api.daemon.order(path).await {
+        Some(done) => ok(&done?),
+        None => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+async fn ingress_path(api: &Api, method: &Method, rest: &[&str], call: Call) -> Answer {
+    match (method.as_str(), rest) {
+        ("GET", []) => ingress::list(api),
+        ("POST", []) => ingress::create(api, call.request.into_body()).await,
+        ("DELETE", [address]) => ingress::remove(api, address).await,
+        ("POST", [address, "move"]) => ingress::move_to(api, address, call.request.into_body()).await,
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+async fn swarm_path(api: &Arc<Api>, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+    if method == "GET" {
+        // A read sees every write that any manager has answered, or says that there is no leader.
+        manager(api.daemon.membership())?.barrier().await?;
+    }
+    match (method, segments) {
+        ("GET", ["swarm"]) => swarm::inspect(api),
+        ("POST", ["swarm", "init"]) => swarm::init(api, call.request.into_body()).await,
+        ("POST", ["swarm", "join"]) => swarm::join(api, call.request.into_body()).await,
+        ("POST", ["swarm", "leave"]) => swarm::leave(api, query).await,
+        ("POST", ["swarm", "update"]) => swarm::update(api, call.request.into_body(), query).await,
+        ("GET", ["swarm", "unlockkey"]) => swarm::unlock_key(api),
+        ("POST", ["swarm", "unlock"]) => swarm::unlock(api, call.request.into_body()).await,
+        ("GET", ["nodes"]) => nodes::list(api, query, nodes::Reader::of(call.request.headers())),
+        ("GET", ["nodes", id]) => nodes::inspect(api, id, nodes::Reader::of(call.request.headers())).await,
+        ("POST", ["nodes", id, "update"]) => nodes::update(api, id, call.request.into_body(), query).await,
+        ("DELETE", ["nodes", id]) => nodes::remove(api, id, query).await,
+        ("GET", ["services"]) => services::list(api, call.version, query),
+        ("POST", ["services", "create"]) => services::create(api, call.version, call.request).await,
+        ("GET", ["services", id]) => services::inspect(api, id, query).await,
+        ("POST", ["services", id, "update"]) => {
+            services::update(api, id, call.version, call.request, query).await
+        }
+        ("DELETE", ["services", id]) => services::remove(api, id).await,
+        ("GET", ["services", id, "logs"]) => logs::service(api, id, call.version, query).await,
+        ("GET", ["tasks"]) => tasks::list(api, query),
+        ("GET", ["tasks", id]) => tasks::inspect(api, id).await,
+        ("GET", ["tasks", id, "logs"]) => logs::task(api, id, call.version, query).await,
+        (_, ["secrets", rest @ ..]) => {
+            payloads::answer(api, PayloadKind::Secret, method, rest, call, query).await
+        }
+        (_, ["configs", rest @ ..]) => {
+            payloads::answer(api, PayloadKind::Config, method, rest, call, query).await
+        }
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}

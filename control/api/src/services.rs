@@ -1,0 +1,251 @@
+//! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`, registry credentials and
+//! networks. `swarm/src/core/validate.rs` checks the other options, and `swarm/src/core/apply/service.rs` allocates ports and VIPs.
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::{HeaderMap, Request, StatusCode};
+use serde_json::json;
+use skep_manager::Manager;
+use skep_model::id::object_id;
+use skep_model::{Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
+use skep_orchestrator::network::{allow, zones};
+use skep_orchestrator::overview::ServiceStatus;
+use skep_orchestrator::state::mode_of;
+use skep_orchestrator::volume::moves;
+use skep_orchestrator::{defaults, gateway, validate};
+
+use crate::answer::{
+    Answer, bad_request, bool_value, decode, empty, fail, filters, json as json_answer, list_of, look_up,
+    manager, not_built, ok, parse_value, read_bytes, rpc_error, version_index,
+};
+use crate::core::container::is_predefined;
+use crate::core::query::Query;
+use crate::core::shape::service::ServiceShape;
+use crate::core::version::ApiVersion;
+use crate::core::{find, gate, image, names, unbuilt};
+use crate::daemon::ApiError;
+use crate::{Api, labels};
+
+/// First version with `?status`.
+const STATUS: ApiVersion = ApiVersion::v1(41);
+
+pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
+    // Clients before 1.41 know no status.
+    let with_status = version.is_none_or(|version| version >= STATUS) && bool_value(query, "status")?;
+    let manager = manager(api.daemon.membership())?;
+    let filters = filters(query, &["id", "name", "label", "mode", "runtime"])?;
+    let state = manager.state().borrow().clone();
+    let services = state.services.values().filter(|service| {
+        filters.prefix("id", &service.id)
+            && filters.prefix("name", &service.spec.name)
+            && filters.labels("label", &service.spec.labels)
+            && filters.exact("mode", mode_of(&service.spec))
+            && filters.exact("runtime", "container")
+    });
+    let shapes = services.map(|service| {
+        let mut shape = ServiceShape::from(service.as_ref());
+        shape.service_status = with_status.then(|| ServiceStatus::of(&state, service));
+        shape
+    });
+    list_of(shapes)
+}
+
+pub async fn inspect(api: &Api, reference: &str, query: &Query) -> Answer {
+    let with_defaults = bool_value(query, "insertDefaults")?;
+    let manager = manager(api.daemon.membership())?;
+    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let mut shape = ServiceShape::from(service.as_ref());
+    if with_defaults {
+        defaults::insert(shape.spec.to_mut());
+    }
+    ok(&shape)
+}
+
+/// Reads a spec as a client of `version` means it.
+async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<ServiceSpec, ApiError> {
+    let value = parse_value(&read_bytes(&mut body).await?)?;
+    if let Some(feature) = unbuilt::of_service(&value) {
+        return Err(not_built(feature));
+    }
+    if unbuilt::has_unknown_runtime(&value) {
+        return Err(bad_request("unsupported runtime"));
+    }
+    let mut spec = decode(value)?;
+    gate::adjust(version, &mut spec);
+    settle_container(&mut spec)?;
+    Ok(spec)
+}
+
+/// Refuses swap without a memory limit, and fills in the same values as Swarm (moby daemon/cluster/convert/service.go).
+fn settle_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
+    let task = &mut spec.task;
+    let resources = task.resources.as_ref();
+    let memory = resources.and_then(|resources| Some(resources.limits.as_ref()?.memory));
+    if resources.is_some_and(|resources| resources.swap.is_some()) && memory.unwrap_or(0) == 0 {
+        return Err(bad_request("memory swap provided, but no memory-limit was set"));
+    }
+    task.runtime = "container".to_string();
+    task.container.isolation = "default".to_string();
+    if let Some(privileges) = &mut task.container.privileges {
+        privileges.credential_spec = None;
+    }
+    Ok(())
+}
+
+pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Incoming>) -> Answer {
+    let (parts, body) = request.into_parts();
+    let spec = read_spec(body, version).await?;
+    let manager = manager(api.daemon.membership())?;
+    let mut spec = checked(api, &manager, spec).await?;
+    labels::check_service(api, &spec, None)?;
+    spec.task.container.registry_auth = registry_auth(&parts.headers);
+    if spec.name.is_empty() {
+        let state = manager.state().borrow().clone();
+        spec.name = names::invent(rand::random(), |name| state.service_named(name).is_some());
+    }
+    let id = object_id(rand::random());
+    let mut answer = json!({"ID": id});
+    let warnings = validate::warnings(&spec);
+    if !warnings.is_empty() {
+        answer["Warnings"] = json!(warnings);
+    }
+    manager
+        .propose(Change::CreateService(CreateService { id, spec }))
+        .await?;
+    json_answer(StatusCode::CREATED, &answer)
+}
+
+pub async fn update(
+    api: &Api,
+    reference: &str,
+    api_version: Option<ApiVersion>,
+    request: Request<Incoming>,
+    query: &Query,
+) -> Answer {
+    let (parts, body) = request.into_parts();
+    let spec = read_spec(body, api_version).await?;
+    let version = version_index(query, "service")?;
+    let rollback = match query.get("rollback") {
+        "" | "none" => false,
+        "previous" => true,
+        other => return Err(bad_request(format!("unrecognized rollback option {other}"))),
+    };
+    let manager = manager(api.daemon.membership())?;
+    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let mut spec = checked(api, &manager, spec).await?;
+    if !rollback {
+        labels::check_service(api, &spec, Some(&service.spec))?;
+    }
+    allow::keep(&service.spec.labels, &mut spec.labels);
+    spec.task.container.registry_auth = match registry_auth(&parts.headers) {
+        Some(given) => Some(given),
+        None => kept_auth(&service, query.get("registryAuthFrom"))?,
+    };
+    let state = manager.state().borrow().clone();
+    let restored = service.previous_spec.as_ref().filter(|_| rollback);
+    let mut warnings = validate::warnings(restored.unwrap_or(&spec));
+    warnings.extend(moves::warning(&state, &service, &spec).filter(|_| !rollback));
+    let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
+    manager
+        .propose(Change::UpdateService(UpdateService {
+            id: service.id.clone(),
+            version,
+            spec,
+            rollback,
+        }))
+        .await?;
+    ok(&json!({"Warnings": warnings}))
+}
+
+pub async fn remove(api: &Api, reference: &str) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    manager
+        .propose(Change::RemoveService(RemoveService {
+            id: service.id.clone(),
+        }))
+        .await?;
+    empty(StatusCode::OK)
+}
+
+/// Checks the image's name, and replaces the names of networks by their ids. `apply` checks the rest.
+async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    let reference = &spec.task.container.image;
+    if !reference.is_empty() && !image::is_reference(reference) {
+        return Err(rpc_error(
+            Code::InvalidArgument,
+            &format!("ContainerSpec: {reference:?} is not a valid repository/tag"),
+        ));
+    }
+    if let Some(secret) = gateway::kept_back(&manager.state().borrow(), &spec.task.container) {
+        let text = format!("secret {secret} is for ordering certificates: no service can use it");
+        return Err(rpc_error(Code::InvalidArgument, &text));
+    }
+    if let Some(text) = zones::refusal(&manager.state().borrow(), &spec) {
+        return Err(rpc_error(Code::FailedPrecondition, &text));
+    }
+    for target in spec.task.networks.iter_mut().chain(spec.networks.iter_mut()) {
+        if let Some(network) = skep_model::predefined(&target.target) {
+            target.target = network.id;
+            continue;
+        }
+        let network = match look_up(manager, |state| find::network(state, &target.target)).await {
+            Ok((_, network)) => network,
+            Err(error) => {
+                target.target = nodes_own(api, &target.target, error).await?;
+                continue;
+            }
+        };
+        if network.spec.ingress {
+            return Err(rpc_error(
+                Code::InvalidArgument,
+                &format!(
+                    "Service cannot be explicitly attached to the ingress network {:?}",
+                    network.spec.name
+                ),
+            ));
+        }
+        target.target.clone_from(&network.id);
+    }
+    Ok(spec)
+}
+
+/// The swarm's id of a network that only this node's Engine has: of those that every node has. No service can be on another
+/// (moby daemon/cluster/networks.go populateNetworkID). `unknown`: what is said if the Engine does not know it either.
+async fn nodes_own(api: &Api, reference: &str, unknown: ApiError) -> Result<String, ApiError> {
+    let Ok((StatusCode::OK, network)) = api.engine.network(reference).await else {
+        return Err(unknown);
+    };
+    let name = network["Name"].as_str().unwrap_or(reference);
+    if let Some(predefined) = skep_model::predefined(name) {
+        return Ok(predefined.id);
+    }
+    if is_predefined(name) {
+        let message =
+            format!("could not find the corresponding predefined swarm network: network {name} not found");
+        return Err(fail(StatusCode::NOT_FOUND, message));
+    }
+    let message = format!(
+        "The network {name} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver."
+    );
+    Err(fail(StatusCode::FORBIDDEN, message))
+}
+
+fn registry_auth(headers: &HeaderMap) -> Option<String> {
+    let text = headers.get("X-Registry-Auth")?.to_str().ok()?;
+    (!text.is_empty()).then(|| text.to_string())
+}
+
+/// Credentials of an update that brings none (moby daemon/cluster/services.go UpdateService).
+fn kept_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<String>, ApiError> {
+    let kept = match from {
+        "" | "spec" => &service.spec,
+        "previous-spec" => service
+            .previous_spec
+            .as_ref()
+            .ok_or_else(|| bad_request("service does not have a previous spec"))?,
+        _ => return Err(bad_request("unsupported registryAuthFrom value")),
+    };
+    Ok(kept.task.container.registry_auth.clone())
+}

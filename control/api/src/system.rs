@@ -1,0 +1,121 @@
+//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's answer.
+//! `api/swarm.rs` builds the `Swarm` section of `docker info`, and `api/core/version.rs` defines the API versions.
+
+use std::time::Duration;
+
+use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, PRAGMA};
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+use skep_common::chain;
+use tokio::time::timeout;
+
+use crate::Api;
+use crate::answer::{Answer, full_body, json as json_answer, ok, typed};
+use crate::core::version::{ApiVersion, OLDEST, advertised};
+use crate::daemon::Membership;
+
+/// How long `/_ping` waits for the first answer of the Engine. Commands about the swarm must work without the Engine.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// What `/_ping` and `/version` say, and every answer's `Api-Version`. Does not wait for the Engine.
+pub fn advertised_now(api: &Api) -> ApiVersion {
+    advertised(api.engine.last_range().map(|range| range.newest))
+}
+
+/// Asks the Engine for its versions if that was long ago. While the Engine is down or hangs, the last answer counts.
+async fn refresh(api: &Api) {
+    match timeout(PATIENCE, api.engine.range()).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::debug!(error = %chain(&error), "asking the Engine for its version"),
+        Err(_) => tracing::debug!("the Engine has not told its version yet"),
+    }
+}
+
+/// Answers even while the Engine is down: swarm paths work then, and clients only ask for the version here.
+pub async fn ping(api: &Api, method: &Method) -> Answer {
+    refresh(api).await;
+    let body = if method == Method::HEAD { "" } else { "OK" };
+    let mut response = typed(StatusCode::OK, "text/plain; charset=utf-8", full_body(body));
+    let headers = response.headers_mut();
+
+    headers.insert(
+        CACHE_CONTROL,
+        HeaderValue::from_static("no-cache, no-store, must-revalidate"),
+    );
+    headers.insert(PRAGMA, HeaderValue::from_static("no-cache"));
+    headers.insert("Builder-Version", HeaderValue::from_static("1"));
+    headers.insert(
+        "Swarm",
+        HeaderValue::from_static(swarm_header(&api.daemon.membership())),
+    );
+    if method == Method::HEAD {
+        headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
+    Ok(response)
+}
+
+fn swarm_header(membership: &Membership) -> &'static str {
+    match membership {
+        Membership::Inactive => "inactive",
+        Membership::Broken { .. } => "error",
+        Membership::Pending { .. } => "pending",
+        Membership::Locked { .. } => "locked",
+        Membership::Worker(_) => "active/worker",
+        Membership::Manager(..) => "active/manager",
+    }
+}
+
+pub async fn version(api: &Api) -> Answer {
+    refresh(api).await;
+    let api_version = advertised_now(api).to_string();
+    let skep =
+        json!({"Name": "Skep", "Version": env!("CARGO_PKG_VERSION"), "Details": {"ApiVersion": api_version}});
+    let mut version = match api.engine.get("/version").await {
+        Ok((_, version)) => version,
+        Err(error) => {
+            tracing::debug!(error = %chain(&error), "/version without the Engine's part");
+            json!({
+                "Platform": {"Name": "Skep"},
+                "Version": env!("CARGO_PKG_VERSION"),
+                "Os": "linux",
+                "Arch": go_arch(),
+                "Components": [],
+            })
+        }
+    };
+    version["ApiVersion"] = Value::String(api_version.clone());
+    version["MinAPIVersion"] = Value::String(OLDEST.to_string());
+    if let Some(components) = version["Components"].as_array_mut() {
+        for component in components.iter_mut().filter(|c| c["Name"] == "Engine") {
+            component["Details"]["ApiVersion"] = Value::String(api_version.clone());
+            component["Details"]["MinAPIVersion"] = Value::String(OLDEST.to_string());
+        }
+        components.push(skep);
+    }
+    ok(&version)
+}
+
+fn go_arch() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The Engine's answer with our `Swarm`.
+pub async fn info(api: &Api) -> Answer {
+    let (status, mut info) = api.engine.get("/info").await?;
+    if status != StatusCode::OK {
+        return json_answer(status, &info);
+    }
+    info["Swarm"] = crate::swarm::info(api);
+    // moby daemon/server/router/system: the CLI shows these only.
+    if let Some(told) = info["Swarm"]["Warnings"].as_array().cloned() {
+        match info["Warnings"].as_array_mut() {
+            Some(warnings) => warnings.extend(told),
+            None => info["Warnings"] = Value::Array(told),
+        }
+    }
+    ok(&info)
+}

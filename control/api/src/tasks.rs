@@ -1,0 +1,144 @@
+//! Lists and filters tasks for `docker service ps`, `node ps` and `stack ps`. Also lists containers for `skep ps`.
+//! `api/core/shape/task.rs` builds a task's JSON, and `swarm/src/core/plan/reap.rs` decides how many old tasks are kept.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use skep_model::{Task, TaskState, Word};
+use skep_orchestrator::dirty;
+use skep_orchestrator::state::{By, ClusterState, has_ended, node_name, task_name};
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, filters, look_up, manager, ok};
+use crate::core::find;
+use crate::core::query::Query;
+use crate::core::shape::task::{TaskShape, is_task_state, task_shape};
+use crate::core::shape::time;
+use crate::core::visit::container_of;
+
+const FILTERS: [&str; 8] = [
+    "id",
+    "name",
+    "label",
+    "service",
+    "node",
+    "desired-state",
+    "runtime",
+    "_up-to-date",
+];
+
+pub fn list(api: &Api, query: &Query) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let filters = filters(query, &FILTERS)?;
+    if let Some(bad) = filters
+        .get("desired-state")
+        .iter()
+        .find(|text| !is_task_state(&text.to_ascii_lowercase()))
+    {
+        return Err(bad_request(format!("Invalid desired-state filter: '{bad}'")));
+    }
+    let state = manager.state().borrow().clone();
+    let service_id = |name: &String| find::service(&state, name).map(|service| service.id.clone());
+    let node_id = |name: &String| find::node(&state, name).map(|node| node.id.clone());
+    let services: Result<Vec<_>, _> = filters.get("service").iter().map(service_id).collect();
+    let nodes: Result<Vec<_>, _> = filters.get("node").iter().map(node_id).collect();
+    let (services, nodes) = (services?, nodes?);
+    // The docker CLI polls the tasks of one service while it waits for the service.
+    let candidates: Vec<&Arc<Task>> = match (&services[..], &nodes[..]) {
+        ([service], _) => state.tasks.by(By::Service, service).collect(),
+        (_, [node]) => state.tasks.by(By::Node, node).collect(),
+        _ => state.tasks.values().collect(),
+    };
+    let tasks = candidates.into_iter().filter(|task| {
+        let among = |ids: &[String], id: &String| ids.is_empty() || ids.contains(id);
+        filters.prefix("id", &task.id)
+            && filters.prefix("name", &task_name(task))
+            && filters.labels("label", &task.service.labels)
+            && among(&services, &task.service_id)
+            && among(&nodes, &task.node_id)
+            && filters.any("desired-state", |word| {
+                word.eq_ignore_ascii_case(task.desired_state().word())
+            })
+            && filters.exact("runtime", "container")
+            && (!filters.has("_up-to-date") || up_to_date(&state, task))
+            && !(filters.has("label") && is_leftover(&state, task))
+    });
+    let shapes: Vec<TaskShape> = tasks.map(|task| task_shape(&state, task)).collect();
+    ok(&shapes)
+}
+
+/// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
+///
+/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command counts the answers that
+/// contain an ended task, and stops when the count equals the length of the list (docker/cli `waitOnTasks`). After one such answer, it
+/// can stop too early or never.
+fn is_leftover(state: &ClusterState, task: &Task) -> bool {
+    has_ended(task) && !state.services.contains_key(&task.service_id)
+}
+
+/// Whether the task was made by the service's present spec: what `docker service create` and `update` wait for.
+fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
+    let node = state.nodes.get(&task.node_id).map(Arc::as_ref);
+    state
+        .services
+        .get(&task.service_id)
+        .is_some_and(|service| dirty::is_up_to_date(service, task, node))
+}
+
+/// The containers of all nodes' tasks, by name; those that ended only if they are asked for.
+pub async fn containers(api: &Api, query: &Query) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let wants_all = query.flag("all");
+    let tasks = state.tasks.values().filter(|task| {
+        let is_wanted = wants_all || task.status.state() == TaskState::Running;
+        is_wanted && !container_of(task).is_empty()
+    });
+    let mut rows: Vec<(String, Value)> = tasks.map(|task| container(&state, task)).collect();
+    rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let rows: Vec<Value> = rows.into_iter().map(|(_, row)| row).collect();
+    ok(&rows)
+}
+
+fn container(state: &ClusterState, task: &Task) -> (String, Value) {
+    let name = task_name(task);
+    let image = &task.spec.container.image;
+    let row = json!({
+        "id": container_of(task),
+        "name": name,
+        "image": image.split_once('@').map_or(image.as_str(), |(image, _)| image),
+        "node": state.nodes.get(&task.node_id).map(|node| node_name(node)),
+        "state": task.status.state().word(),
+        "since": time(task.status.timestamp),
+    });
+    (name, row)
+}
+
+pub async fn inspect(api: &Api, reference: &str) -> Answer {
+    let manager = manager(api.daemon.membership())?;
+    let (state, task) = look_up(&manager, |state| find::task(state, reference)).await?;
+    ok(&task_shape(&state, &task))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ended_tasks_of_removed_services_are_leftovers() {
+        let mut state = ClusterState::default();
+        state.services.insert("web".into(), Arc::default());
+        for (service, observed, expected) in [
+            ("web", TaskState::Shutdown, false),
+            ("removed", TaskState::Running, false),
+            ("removed", TaskState::Shutdown, true),
+            ("removed", TaskState::Failed, true),
+        ] {
+            let mut task = Task {
+                service_id: service.into(),
+                ..Task::default()
+            };
+            task.status.state = observed as i32;
+            assert_eq!(is_leftover(&state, &task), expected, "{service} {observed:?}");
+        }
+    }
+}

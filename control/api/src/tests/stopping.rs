@@ -1,0 +1,62 @@
+//! Tests that clients get an answer or a refused connection while the agent stops, but never an empty answer.
+
+use std::io::{ErrorKind, Write};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::{Served, inactive};
+use crate::CUT_OFF;
+
+const PING: &[u8] = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n";
+
+/// Connects without giving the server a turn, so the connection stays in the socket's queue.
+fn queue(served: &Served, socket: &str, sent: &[u8]) -> std::io::Result<UnixStream> {
+    let mut stream = std::os::unix::net::UnixStream::connect(served.dir.path().join(socket))?;
+    stream.write_all(sent)?;
+    stream.set_nonblocking(true)?;
+    UnixStream::from_std(stream)
+}
+
+async fn answer(mut stream: UnixStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    text
+}
+
+#[tokio::test]
+async fn clients_that_have_connected_are_answered() {
+    let served = inactive().await;
+    let direct = (0..20).map(|_| queue(&served, "skep.sock", PING).unwrap());
+    let mut clients: Vec<UnixStream> = direct.collect();
+    clients.push(queue(&served, "relay.sock", &[&[0; 4], PING].concat()).unwrap());
+    served.stop.cancel();
+    for client in clients {
+        let text = answer(client).await;
+        assert!(text.starts_with("HTTP/1.1 200"), "{text:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_upload_gets_an_error_and_holds_no_socket_open() {
+    let served = inactive().await;
+    let head = b"POST /images/load HTTP/1.1\r\nHost: docker\r\nContent-Length: 1000\r\n\r\n";
+    let mut upload = queue(&served, "skep.sock", head).unwrap();
+    upload.write_all(b"the first part").await.unwrap();
+    let mut idle = queue(&served, "skep.sock", PING).unwrap();
+    idle.read_u8().await.unwrap();
+    served.stop.cancel();
+    // The server has begun to stop when it closes the idle connection.
+    answer(idle).await;
+    for socket in ["skep.sock", "relay.sock"] {
+        match queue(&served, socket, &[]) {
+            Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionRefused),
+            Ok(_) => panic!("{socket} takes a connection that nobody will answer"),
+        }
+    }
+    let text = answer(upload).await;
+    assert!(
+        text.starts_with("HTTP/1.1 503") && text.contains(CUT_OFF),
+        "{text:?}"
+    );
+}

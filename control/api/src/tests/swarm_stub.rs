@@ -1,0 +1,569 @@
+//! A stub of the swarm without Raft or nodes. It applies proposals at once, runs the planners until they finish, and treats every
+//! assigned task as running.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use skep_fake_swarm::World;
+use skep_manager::Line;
+use skep_manager::LogError;
+use skep_manager::UnlockKey;
+use skep_manager::{ControlError, LOSS_OF_QUORUM};
+use skep_manager::{Leader, LogFigures};
+use skep_manager::{Manage, Manager};
+use skep_model::id::{RaftId, object_id};
+use skep_model::*;
+use skep_orchestrator::check;
+use skep_orchestrator::failures::FailureMemory;
+use skep_orchestrator::plan::{Rest, plan};
+use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::state::ClusterState;
+use tokio::net::TcpStream;
+use tokio::sync::{broadcast, mpsc, watch};
+
+use crate::daemon::{
+    Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership, NodeDaemon,
+};
+use skep_model::restore::{ReconnectRequest, RestoreRequest};
+
+/// 2026-11-24T08:00:00Z and a bit; each entry is a millisecond later.
+const START: Timestamp = 1_795_507_200_000_500_000;
+pub const NODE: &str = "node1aaaaaaaaaaaaaaaaaaaa";
+
+pub struct SwarmStub {
+    inner: Mutex<Inner>,
+    sender: watch::Sender<Arc<ClusterState>>,
+    leader: watch::Sender<Option<Leader>>,
+    no_quorum: AtomicBool,
+    needs_all: AtomicBool,
+}
+
+struct Inner {
+    state: ClusterState,
+    ids: u8,
+    /// If present, this swarm takes the place of `state`.
+    fuzzed: Option<World>,
+}
+
+impl Inner {
+    fn apply(&mut self, change: Change) -> Applied {
+        if let Err(refused) = check::change(&change) {
+            return Applied {
+                refused: Some(refused),
+                ..Default::default()
+            };
+        }
+        let index = self.state.index + 1;
+        let command = Command {
+            now: START + index as i64 * 1_000_000,
+            change: Some(change),
+            ticket: None,
+        };
+        self.state.apply(index, &command)
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..20 {
+            let now = START + self.state.index as i64 * 1_000_000;
+            let ids = &mut self.ids;
+            let mut new_id = || {
+                *ids += 1;
+                object_id([*ids; 16])
+            };
+            let plan = plan(
+                &self.state,
+                now,
+                &mut new_id,
+                &FailureMemory::default(),
+                &Rest::default(),
+            );
+            for change in plan.changes() {
+                self.apply(change);
+            }
+            let reports = self.reports();
+            if reports.is_empty() && now == START + self.state.index as i64 * 1_000_000 {
+                return;
+            }
+            if !reports.is_empty() {
+                self.apply(Change::ReportTasks(ReportTasks {
+                    node_id: NODE.to_string(),
+                    reports,
+                }));
+            }
+        }
+    }
+
+    /// What the node would say: each task is where it is meant to be.
+    fn reports(&self) -> Vec<TaskReport> {
+        let tasks = self.state.tasks.values().filter(|task| task.node_id == NODE);
+        let behind = tasks.filter_map(|task| {
+            let state = match task.desired_state() {
+                TaskState::Ready | TaskState::Running | TaskState::Complete => task.desired_state(),
+                _ => TaskState::Shutdown,
+            };
+            (task.status.state() < state).then(|| TaskReport {
+                task_id: task.id.clone(),
+                status: TaskStatus {
+                    state: state.into(),
+                    timestamp: START,
+                    message: "started".to_string(),
+                    container: Some(ContainerStatus {
+                        container_id: "c".repeat(64),
+                        pid: 42,
+                        exit_code: None,
+                    }),
+                    ..TaskStatus::default()
+                },
+            })
+        });
+        behind.collect()
+    }
+}
+
+impl SwarmStub {
+    pub fn new() -> Arc<SwarmStub> {
+        let mut inner = Inner {
+            state: ClusterState::default(),
+            ids: 0,
+            fuzzed: None,
+        };
+        let applied = inner.apply(Change::InitCluster(first_command().into()));
+        assert_eq!(applied.refused, None);
+        let state = Arc::new(inner.state.clone());
+        let leader = Leader {
+            raft_id: 1,
+            node_id: NODE.to_string(),
+            address: "192.0.2.1:2377".to_string(),
+        };
+        Arc::new(SwarmStub {
+            inner: Mutex::new(inner),
+            sender: watch::Sender::new(state),
+            leader: watch::Sender::new(Some(leader)),
+            no_quorum: AtomicBool::new(false),
+            needs_all: AtomicBool::new(false),
+        })
+    }
+
+    pub fn commit(&self, change: Change) -> Applied {
+        let mut inner = self.inner.lock();
+        if let Some(world) = &mut inner.fuzzed {
+            let applied = world.commit(change);
+            self.sender.send_replace(Arc::new(world.state.clone()));
+            return applied;
+        }
+        let applied = inner.apply(change);
+        inner.settle();
+        self.sender.send_replace(Arc::new(inner.state.clone()));
+        applied
+    }
+
+    /// From now on, changes go to the fuzzers' swarm. Returns the swarm that had this role before.
+    pub fn fuzz(&self, world: World) -> Option<World> {
+        self.sender.send_replace(Arc::new(world.state.clone()));
+        self.inner.lock().fuzzed.replace(world)
+    }
+
+    /// From now on nobody leads.
+    pub fn lose_quorum(&self) {
+        self.no_quorum.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on, the quorum needs every living manager.
+    pub fn need_all_managers(&self) {
+        self.needs_all.store(true, Ordering::Relaxed);
+    }
+
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.sender.borrow().clone()
+    }
+}
+
+fn first_command() -> InitCluster {
+    let mut cluster = Cluster {
+        id: "cluster1aaaaaaaaaaaaaaaaa".to_string(),
+        subnet_size: 24,
+        data_path_port: 4789,
+        worker_token: "SWMTKN-1-digest-worker".to_string(),
+        manager_token: "SWMTKN-1-digest-manager".to_string(),
+        mesh_seed: 7,
+        ..Cluster::default()
+    };
+    cluster.spec.name = "default".to_string();
+    let mut node = Node {
+        id: NODE.to_string(),
+        manager_address: "192.0.2.1:2377".to_string(),
+        address: "192.0.2.1".to_string(),
+        data_path_address: "192.0.2.1".to_string(),
+        description: Some(NodeDescription {
+            hostname: "one".to_string(),
+            platform: Some(Platform {
+                architecture: "x86_64".to_string(),
+                os: "linux".to_string(),
+            }),
+            nano_cpus: 2_000_000_000,
+            memory: 4 << 30,
+            engine_version: "20.10.24".to_string(),
+            engine_labels: BTreeMap::from([("disk".to_string(), "ssd".to_string())]),
+            plugins: vec!["Network/bridge".to_string()],
+            ..NodeDescription::default()
+        }),
+        ..Node::default()
+    };
+    node.spec.role = Role::Manager.into();
+    node.state = NodeState::Ready.into();
+    InitCluster {
+        cluster,
+        node,
+        ingress_network_id: "ingress1aaaaaaaaaaaaaaaaa".to_string(),
+        ingress_subnet: String::new(),
+    }
+}
+
+#[async_trait]
+impl Manage for SwarmStub {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.sender.subscribe()
+    }
+
+    fn leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.leader.subscribe()
+    }
+
+    async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
+        if self.no_quorum.load(Ordering::Relaxed) {
+            return Err(ControlError::NoLeader);
+        }
+        let applied = self.commit(change);
+        match applied.refused {
+            Some(refused) => Err(ControlError::Refused(refused)),
+            None => Ok(applied),
+        }
+    }
+
+    async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError> {
+        self.propose(change).await
+    }
+
+    async fn barrier(&self) -> Result<(), ControlError> {
+        if self.no_quorum.load(Ordering::Relaxed) {
+            return Err(ControlError::NoLeader);
+        }
+        Ok(())
+    }
+
+    fn halted(&self) -> watch::Receiver<Option<String>> {
+        watch::Sender::new(None).subscribe()
+    }
+
+    /// No node is in a session.
+    async fn node_log(
+        &self,
+        node_id: &str,
+        _container_id: &str,
+        _query: &str,
+    ) -> Result<mpsc::Receiver<Result<Vec<u8>, LogError>>, LogError> {
+        Err(LogError::NodeAway(node_id.to_string()))
+    }
+
+    async fn visit(
+        &self,
+        _node_id: &str,
+        _container_id: &str,
+        _uid: Option<u32>,
+    ) -> Result<Option<Line>, ControlError> {
+        Ok(None)
+    }
+
+    fn reachable(&self, raft_id: RaftId) -> bool {
+        raft_id == 1
+    }
+
+    fn tables(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
+
+    fn has_peers(&self) -> bool {
+        false
+    }
+
+    fn joining(&self, _raft_id: RaftId) -> Option<u32> {
+        None
+    }
+
+    async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
+        if self.needs_all.load(Ordering::Relaxed) {
+            return Err(ControlError::Refused(Refused {
+                code: Code::FailedPrecondition as i32,
+                message: LOSS_OF_QUORUM.to_string(),
+            }));
+        }
+        Ok(())
+    }
+
+    fn log_figures(&self) -> LogFigures {
+        LogFigures::default()
+    }
+
+    fn notice(&self) -> Option<String> {
+        None
+    }
+
+    async fn led_elsewhere(&self) -> Option<String> {
+        None
+    }
+
+    fn look_at(&self, _address: &str) {}
+
+    fn is_stranded(&self) -> bool {
+        false
+    }
+
+    fn is_settling(&self) -> bool {
+        false
+    }
+}
+
+pub struct DaemonStub {
+    swarm: Arc<SwarmStub>,
+    membership: Mutex<Membership>,
+    /// Calls of the attachment seam, in order.
+    pub calls: Mutex<Vec<String>>,
+}
+
+impl DaemonStub {
+    pub fn new(swarm: &Arc<SwarmStub>) -> Arc<DaemonStub> {
+        Arc::new(DaemonStub {
+            swarm: Arc::clone(swarm),
+            membership: Mutex::new(Membership::Inactive),
+            calls: Mutex::new(Vec::new()),
+        })
+    }
+
+    pub fn member() -> Member {
+        Member {
+            node_id: NODE.to_string(),
+            cluster_id: "cluster1aaaaaaaaaaaaaaaaa".to_string(),
+            address: "192.0.2.1".to_string(),
+            managers: vec![(NODE.to_string(), "192.0.2.1:2377".to_string())],
+        }
+    }
+
+    pub fn become_manager(&self, swarm: &Arc<SwarmStub>) {
+        let manager: Manager = swarm.clone();
+        self.set(Membership::Manager(Self::member(), Arc::new(manager)));
+    }
+
+    pub fn set(&self, membership: Membership) {
+        *self.membership.lock() = membership;
+    }
+
+    fn called(&self, call: String) {
+        self.calls.lock().push(call);
+    }
+}
+
+/// The Engine's id of a network's twin in these tests.
+pub fn engine_id(network_id: &str) -> String {
+    format!("{:0>64}", format!("e{network_id}"))
+}
+
+#[async_trait]
+impl NodeDaemon for DaemonStub {
+    fn membership(&self) -> Membership {
+        self.membership.lock().clone()
+    }
+
+    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+        loop {
+            let now = match self.membership() {
+                Membership::Manager(_, manager) => Some(manager),
+                _ => None,
+            };
+            if now.as_ref().map(Arc::as_ptr) != known.map(Arc::as_ptr) {
+                return now;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    }
+
+    async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
+        self.called(format!("init {}", request.advertise_addr));
+        self.become_manager(&self.swarm);
+        Ok(NODE.to_string())
+    }
+
+    async fn join(&self, request: JoinRequest) -> Result<(), ApiError> {
+        self.called(format!(
+            "join {} {}",
+            request.remote_addrs.join(","),
+            request.join_token
+        ));
+        self.set(Membership::Worker(Self::member()));
+        Ok(())
+    }
+
+    async fn leave(&self, force: bool) -> Result<(), ApiError> {
+        self.called(format!("leave {force}"));
+        // As long as a client may go away meanwhile.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        self.set(Membership::Inactive);
+        Ok(())
+    }
+
+    async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
+        self.called(format!("unlock {}", key.text().len()));
+        self.become_manager(&self.swarm);
+        Ok(())
+    }
+
+    fn items(&self) -> Arc<Items> {
+        let state = self.swarm.state();
+        let attachments = state.attachments.values().map(|attachment| {
+            Items::of(AttachmentItem {
+                id: attachment.id.clone(),
+                network: attachment.network.clone(),
+                container_id: attachment.container_id.clone(),
+                ..Default::default()
+            })
+        });
+        Arc::new(attachments.collect())
+    }
+
+    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+        let state = self.swarm.state();
+        let user = state.networks.values().filter(|network| !network.spec.ingress);
+        Arc::new(
+            user.map(|network| (engine_id(&network.id), network.id.clone()))
+                .collect(),
+        )
+    }
+
+    async fn attach(
+        &self,
+        network: &str,
+        names: Vec<String>,
+        links: BTreeMap<String, String>,
+        wished: &Addresses,
+    ) -> Result<GrantedAttachment, ApiError> {
+        let id = format!("attachment{}", self.calls.lock().len());
+        self.called(format!(
+            "attach {} [{}] {}",
+            network.len(),
+            names.join(","),
+            wished.v4
+        ));
+        let applied = self.swarm.commit(Change::CreateAttachment(CreateAttachment {
+            sources: None,
+            id: id.clone(),
+            node_id: NODE.to_string(),
+            network: network.to_string(),
+            names,
+            links,
+            address: wished.v4.clone(),
+            address_v6: wished.v6.clone(),
+        }));
+        if let Some(refused) = applied.refused {
+            return Err(ControlError::Refused(refused).into());
+        }
+        let state = self.swarm.state();
+        let network = &state.networks[network];
+        Ok(GrantedAttachment {
+            attachment_id: id,
+            addresses: Addresses {
+                v4: applied
+                    .address
+                    .map_or_else(String::new, |address| address.ip().to_string()),
+                ..Addresses::default()
+            },
+            network: NetworkItem {
+                network_id: network.id.clone(),
+                name: network.spec.name.clone(),
+                ..NetworkItem::default()
+            },
+            engine_network_id: engine_id(&network.id),
+        })
+    }
+
+    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+        self.called(format!("attached {attachment_id} {container_id}"));
+        self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
+            id: attachment_id.to_string(),
+            node_id: NODE.to_string(),
+            container_id: Some(container_id.to_string()),
+            remove: false,
+            ..Default::default()
+        }));
+        Ok(())
+    }
+
+    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
+        self.called(format!("detach {attachment_id}"));
+        self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
+            id: attachment_id.to_string(),
+            node_id: NODE.to_string(),
+            container_id: None,
+            remove: true,
+            ..Default::default()
+        }));
+        Ok(())
+    }
+
+    fn sockets(&self) -> Sockets {
+        Sockets {
+            skep: "/run/skep/docker.sock".to_string(),
+            engine: "/var/run/docker.sock".to_string(),
+        }
+    }
+
+    async fn started(&self) {}
+
+    async fn settled(&self) {}
+
+    fn has_kept_store(&self) -> bool {
+        false
+    }
+
+    async fn restore(&self, _request: RestoreRequest, _backup: Bytes) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node restores no backups".to_string(),
+        })
+    }
+
+    async fn reconnect(&self, _request: ReconnectRequest) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node does not look for managers".to_string(),
+        })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn dial(&self, _container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: format!("this node does not forward port {port}"),
+        })
+    }
+
+    async fn page(&self, _path: &str) -> Option<serde_json::Value> {
+        None
+    }
+
+    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+        Err(ApiError {
+            status: 404,
+            message: "page not found".to_string(),
+        })
+    }
+
+    async fn order(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+        None
+    }
+}

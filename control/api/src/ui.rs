@@ -1,0 +1,69 @@
+//! Serves `POST /skep/ui`, which switches the web UI (crate `ui/`) on or off. `swarm/src/core/ui.rs` defines the settings.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::json;
+use skep_manager::Manager;
+use skep_manager::web;
+use skep_model::id::object_id;
+use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::ui::{CERTIFICATE, CHANGES, LISTEN, SECRET, certificate, listen};
+
+use crate::Api;
+use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::daemon::ApiError;
+use crate::swarm::set_labels;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Switch {
+    /// Address and port; empty: the loopback address. Absent: off.
+    listen: Option<String>,
+    #[serde(default)]
+    allow_changes: bool,
+}
+
+pub async fn switch(api: &Api, body: Incoming) -> Answer {
+    let switch: Switch = read_own_json(body).await?;
+    let address = switch.listen.as_deref().map(listen).transpose();
+    let address = address.map_err(bad_request)?.map(|address| address.to_string());
+    let (manager, state) = api.fresh_state().await?;
+    let is_on = address.is_some();
+    if is_on && certificate(&state).is_none() {
+        create(&manager, &state).await?;
+    }
+    let changes = (is_on && switch.allow_changes).then(|| "on".to_string());
+    set_labels(api, vec![(LISTEN, address), (CHANGES, changes)]).await?;
+    if let Some(secret) = certificate(&state).filter(|_| !is_on) {
+        let change = RemovePayload {
+            kind: PayloadKind::Secret.into(),
+            id: secret.id.clone(),
+        };
+        manager.propose(Change::RemovePayload(change)).await?;
+    }
+    ok(&json!({}))
+}
+
+async fn create(manager: &Manager, state: &ClusterState) -> Result<(), ApiError> {
+    let managers = state.nodes.values().filter(|node| node.raft_id != 0);
+    let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
+    let own = ["localhost", "127.0.0.1", "::1"].map(String::from);
+    let pem = web::certificate(own.into_iter().chain(names)).map_err(|error| {
+        let text = format!("make the certificate of the live page: {error}");
+        fail(StatusCode::INTERNAL_SERVER_ERROR, text)
+    })?;
+    let change = CreatePayload {
+        kind: PayloadKind::Secret.into(),
+        id: object_id(rand::random()),
+        spec: PayloadSpec {
+            name: SECRET.to_string(),
+            labels: [(CERTIFICATE.to_string(), String::new())].into(),
+            data: pem.into(),
+            templating: None,
+        },
+    };
+    manager.propose(Change::CreatePayload(change)).await?;
+    Ok(())
+}

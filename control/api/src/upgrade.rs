@@ -1,0 +1,40 @@
+//! Serves `skep upgrade`. `status` shows the swarm's level (the version of its rules) and the newest level that each node supports.
+//! `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
+
+use serde_json::json;
+use skep_model::{Change, Code, RaiseLevel};
+use skep_orchestrator::level;
+use skep_orchestrator::state::node_name;
+
+use crate::Api;
+use crate::answer::{Answer, ok, rpc_error};
+
+/// `GET`: the swarm's level and the newest that each node knows.
+pub async fn show(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let nodes = state.nodes.values();
+    let rows = nodes.map(|node| json!({"node": node_name(node), "knows": node.newest_level}));
+    ok(&json!({
+        "level": state.level(),
+        "common": level::common(&state),
+        "due": level::due(&state).map(crate::core::shape::time),
+        "nodes": rows.collect::<Vec<_>>(),
+    }))
+}
+
+/// `POST .../finish`: takes the newest level that any node knows. Refused with the names of the nodes that do not know it.
+pub async fn finish(api: &Api) -> Answer {
+    let (manager, state) = api.fresh_state().await?;
+    let newest = state.nodes.values().map(|node| node.newest_level).max();
+    let level = newest.unwrap_or(0);
+    let behind = level::behind(&state, level);
+    if !behind.is_empty() {
+        let text = format!(
+            "feature level {level} needs a newer version of Skep on: {}",
+            behind.join(", ")
+        );
+        return Err(rpc_error(Code::FailedPrecondition, &text));
+    }
+    manager.propose(Change::RaiseLevel(RaiseLevel { level })).await?;
+    show(api).await
+}

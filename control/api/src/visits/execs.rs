@@ -1,0 +1,49 @@
+//! Remembers on which node each `docker exec` was created. This is needed because the client's later requests contain only the exec's
+//! id. Those requests start the command, resize the terminal and read the exit code.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use parking_lot::Mutex;
+
+use crate::answer::fail;
+use crate::daemon::ApiError;
+
+/// Commands remembered. After so many newer ones, a client no longer learns the exit code of its own.
+const COMMANDS: usize = 5_000;
+
+#[derive(Default)]
+pub struct Execs(Mutex<VecDeque<(String, Arc<Remote>)>>);
+
+impl Execs {
+    pub fn add(&self, id: &str, remote: &Arc<Remote>) {
+        let mut commands = self.0.lock();
+        if commands.len() == COMMANDS {
+            commands.pop_front();
+        }
+        commands.push_back((id.to_string(), Arc::clone(remote)));
+    }
+
+    pub fn get(&self, id: &str) -> Option<Arc<Remote>> {
+        let commands = self.0.lock();
+        let found = commands.iter().rev().find(|(known, _)| known == id);
+        found.map(|(_, remote)| Arc::clone(remote))
+    }
+}
+
+/// A task's container on another node.
+pub struct Remote {
+    pub(super) node_id: String,
+    pub(super) node: String,
+    pub(super) container_id: String,
+    /// The task's name.
+    pub(super) name: String,
+}
+
+impl Remote {
+    pub(super) fn broken(&self, reason: &str) -> ApiError {
+        let text = format!("{} on node {}: {reason}", self.name, self.node);
+        fail(StatusCode::BAD_GATEWAY, text)
+    }
+}

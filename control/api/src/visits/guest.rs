@@ -1,0 +1,80 @@
+//! Checks the requests that a manager sends to this node. If the connection was opened for a container, the manager may ask only about
+//! that container and its execs. On any other connection, the manager may ask only about the node itself. Each request also appears in
+//! this node's `docker events`.
+
+use hyper::StatusCode;
+use skep_manager::Line;
+use skep_manager::VisitOrder;
+
+use crate::Api;
+use crate::answer::fail;
+use crate::containers::TASK_LABEL;
+use crate::core::query::encode;
+use crate::core::visit::{Access, is_allowed, is_of_node};
+use crate::daemon::ApiError;
+use crate::events::now;
+
+/// A connection from a manager that sends a request about a container of this node.
+pub struct Visit {
+    pub line: Line,
+    pub order: VisitOrder,
+}
+
+/// Refuses what a manager's connection is not for.
+pub async fn check(api: &Api, order: &VisitOrder, method: &str, segments: &[&str]) -> Result<(), ApiError> {
+    match segments {
+        path if order.container_id.is_empty() => match is_of_node(method, path) {
+            true => Ok(()),
+            false => Err(foreign()),
+        },
+        ["containers", id, action @ ..] if *id == order.container_id && is_allowed(method, action) => {
+            of_task(api, order, action).await
+        }
+        ["skep", "forward", id] if *id == order.container_id => of_task(api, order, &["forward"]).await,
+        ["exec", id, _] => {
+            let (status, command) = api.engine.get(&format!("/exec/{}/json", encode(id))).await?;
+            if status == StatusCode::OK && command["ContainerID"] != order.container_id.as_str() {
+                return Err(foreign());
+            }
+            Ok(())
+        }
+        _ => Err(foreign()),
+    }
+}
+
+async fn of_task(api: &Api, order: &VisitOrder, action: &[&str]) -> Result<(), ApiError> {
+    let (status, container) = api.engine.container(&order.container_id).await?;
+    // Of one that is gone the Engine says so itself.
+    if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
+        return Err(foreign());
+    }
+    if *action != ["resize"] {
+        let name = container["Name"].as_str().unwrap_or("").trim_start_matches('/');
+        tell(api, order, name, action);
+    }
+    Ok(())
+}
+
+fn foreign() -> ApiError {
+    fail(StatusCode::FORBIDDEN, "this connection is for something else")
+}
+
+fn tell(api: &Api, order: &VisitOrder, name: &str, action: &[&str]) {
+    let items = api.daemon.items();
+    let from = items.peers.get(&order.manager_id);
+    let node = items
+        .swarm
+        .as_ref()
+        .and_then(|swarm| items.peers.get(&swarm.self_node_id));
+    let access = Access {
+        container_id: order.container_id.clone(),
+        name: name.to_string(),
+        node: node.map_or_else(String::new, |node| node.hostname.clone()),
+        from: from.map_or_else(|| order.manager_id.clone(), |peer| peer.hostname.clone()),
+        uid: order.uid,
+        request: action.join("/"),
+        // The Engine's own event has it.
+        command: String::new(),
+    };
+    api.events.tell(access.event(now()));
+}

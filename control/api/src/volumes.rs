@@ -1,0 +1,89 @@
+//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old
+//! Docker Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
+
+pub mod everywhere;
+pub mod moves;
+
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+use skep_orchestrator::labels::Scope;
+
+use crate::answer::{Answer, bad_request, filters, not_built, ok, parse_json, read_bytes, read_own_json};
+use crate::core::filter::Filters;
+use crate::core::older::{self, is_anonymous};
+use crate::core::query::{Query, encode};
+use crate::core::shape::Labels;
+use crate::daemon::ApiError;
+use crate::pass::{Call, pass, pass_with, stream};
+use crate::{Api, labels};
+
+pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+    match (method, segments) {
+        ("POST", ["volumes", "create"]) => create(api, call).await,
+        ("POST", ["volumes", "prune"]) => prune(api, call, query).await,
+        _ => pass(api, call).await,
+    }
+}
+
+/// `POST /skep/backups`. The agent answers, because only it can read the repository.
+pub async fn backups(api: &Api, call: Call) -> Answer {
+    let request = read_own_json(call.request.into_body()).await?;
+    api.fresh_state().await?;
+    ok(&api.daemon.backups(request).await?)
+}
+
+/// An older Engine would create a local volume when asked for a cluster volume.
+async fn create(api: &Api, mut call: Call) -> Answer {
+    let bytes = read_bytes(call.request.body_mut()).await?;
+    if let Ok(body) = parse_json::<Value>(&bytes) {
+        labels::check_json(api, Scope::Volume, &body)?;
+        if body["ClusterVolumeSpec"].is_object() {
+            return Err(not_built("a cluster volume (CSI)"));
+        }
+    }
+    Ok(stream(pass_with(api, call, bytes.to_vec()).await?))
+}
+
+/// Newer clients say that volumes with a name stay, and send `all` for the others to go too. An older Engine removes both.
+async fn prune(api: &Api, mut call: Call, query: &Query) -> Answer {
+    let engine = api.engine.range().await?.newest;
+    if !older::is_left_to_us(call.version, engine, older::NAMED_VOLUMES_STAY) {
+        return pass(api, call).await;
+    }
+    let mut filters = filters(query, &["all", "label", "label!"])?;
+    let all = match filters.take("all").as_slice() {
+        [] => false,
+        [word] if matches!(word.as_str(), "0" | "false") => false,
+        [word] if matches!(word.as_str(), "1" | "true") => true,
+        other => return Err(bad_request(format!("invalid filter 'all={other:?}'"))),
+    };
+    if all {
+        let mut query = query.clone();
+        query.set("filters", filters.encode());
+        call.query = query.encode();
+        return pass(api, call).await;
+    }
+    let deleted = prune_anonymous(api, &filters).await?;
+    // An older Engine can tell the size only by measuring everything that it stores.
+    ok(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": 0}))
+}
+
+async fn prune_anonymous(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiError> {
+    let path = format!("/volumes?filters={}", encode(r#"{"dangling":["true"]}"#));
+    let (_, unused) = api.engine.get(&path).await?;
+    let mut deleted = Vec::new();
+    for volume in unused["Volumes"].as_array().into_iter().flatten() {
+        let name = volume["Name"].as_str().unwrap_or("");
+        let labels: Labels = serde_json::from_value(volume["Labels"].clone()).unwrap_or_default();
+        if volume["Driver"] != "local" || !is_anonymous(name) || !filters.prunes(&labels) {
+            continue;
+        }
+        // One that a container has taken meanwhile stays.
+        let path = format!("/volumes/{name}");
+        let (status, _) = api.engine.ask(Method::DELETE, &path, None).await?;
+        if status == StatusCode::NO_CONTENT {
+            deleted.push(name.to_string());
+        }
+    }
+    Ok(deleted)
+}

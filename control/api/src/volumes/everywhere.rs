@@ -1,0 +1,234 @@
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with a timeout.
+//! `docker volume` covers only one node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use hyper::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use skep_model::inventory::{ALL_VOLUMES, Inventory};
+use skep_model::{Change, ForgetVolume, Node, NodeState};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::volume::moves::Users;
+use skep_orchestrator::volume::replication::failover;
+use tokio::time::timeout;
+
+use crate::answer::{Answer, bad_request, fail, manager, ok};
+use crate::core::query::{Query, encode, encode_name};
+use crate::core::{find, volumes};
+use crate::daemon::{ApiError, Membership};
+use crate::events::now;
+use crate::io::engine::read_from_node;
+use crate::{Api, visits};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// Nodes asked at a time.
+pub(super) const AT_ONCE: usize = 64;
+
+/// `uid`: the user who asks, if known.
+pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let client = NodeClient { api, state: &state };
+    match (method.as_str(), rest) {
+        ("GET", []) => client.list().await,
+        ("GET", [name]) => client.inspect(name).await,
+        ("DELETE", [name]) => client.remove(name, query, uid).await,
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+pub(super) struct NodeClient<'a> {
+    pub api: &'a Api,
+    pub state: &'a Arc<ClusterState>,
+}
+
+impl<'a> NodeClient<'a> {
+    async fn list(&self) -> Answer {
+        let (responses, silent) = self.everywhere("/volumes").await;
+        let measured = responses.iter().map(|(node, response)| async move {
+            let users = Users::on(self.state, &node.id);
+            // If the node cannot measure its volumes, they are listed without sizes.
+            let inventory = self.full_inventory(node, &users).await.ok();
+            volumes::rows(self.state, node, &users, response, inventory.as_ref())
+        });
+        let measured: Vec<_> = measured.collect();
+        let rows = stream::iter(measured).buffered(AT_ONCE).concat().await;
+        ok(&json!({"volumes": rows, "silent": silent}))
+    }
+
+    /// What the node says about all of its Docker volumes, and about the labelled folders that its tasks use.
+    pub async fn full_inventory(&self, node: &Node, users: &Users<'_>) -> Result<Inventory, ApiError> {
+        let mut names = vec![ALL_VOLUMES.to_string()];
+        names.extend(users.folders().into_iter().map(str::to_string));
+        self.inventory(node, &names).await
+    }
+
+    /// What the node says about these volumes.
+    pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
+        let (name, names) = (node_name(node), names.join(","));
+        if node.state() == NodeState::Down {
+            let text = format!("{name} is down: {}", failover::way_out(self.state, &node.id));
+            return Err(fail(StatusCode::CONFLICT, text));
+        }
+        let page = match self.api.manager_id() == node.id {
+            true => self.api.daemon.page(&format!("inventory/{names}")).await,
+            false => {
+                let (_, body) = self
+                    .request(node, Method::GET, &format!("/skep/inventory/{}", encode(&names)))
+                    .await?;
+                serde_json::from_slice(&body).ok()
+            }
+        };
+        let page: Value = page.unwrap_or_default();
+        let reason = page["message"].as_str().unwrap_or("its answer cannot be read");
+        let inventory = Inventory::deserialize(&page["inventory"]);
+        inventory.map_err(|_| fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
+    }
+
+    /// As Docker describes it, on each node that has one of this name.
+    async fn inspect(&self, name: &str) -> Answer {
+        let found = self.locations(name).await?;
+        let shown = found.into_iter().map(|(node, mut volume)| {
+            volume["Node"] = json!(node_name(node));
+            volume
+        });
+        ok(&shown.collect::<Vec<_>>())
+    }
+
+    /// On the node that `node` names, or on the only one that has it.
+    async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> Answer {
+        let records = || skep_orchestrator::volume::local::named(self.state, name);
+        let kept = failover::left_behind(self.state)
+            .find(|(kept, _)| *kept == name)
+            .map(|(_, of)| &of.from);
+        let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
+        hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
+        if query.flag("forget") && !hosts.is_empty() {
+            self.forget(name, "").await?;
+            return ok(&json!({"node": hosts.join(", ")}));
+        }
+        if query.flag("forget") {
+            return Err(fail(
+                StatusCode::NOT_FOUND,
+                format!("the swarm has no record of where {name} is"),
+            ));
+        }
+        let node = match query.get("node") {
+            "" => match self.locations(name).await?.as_slice() {
+                [(node, _)] => *node,
+                several => {
+                    let names = several.iter().map(|(node, _)| node_name(node));
+                    let names = names.collect::<Vec<_>>().join(", ");
+                    let text = format!(
+                        "{name} is on several nodes, each with data of its own: choose one of {names} with --node"
+                    );
+                    return Err(fail(StatusCode::CONFLICT, text));
+                }
+            },
+            reference => find::node(self.state, reference)?,
+        };
+        let mut moves = self.state.volume_moves.values();
+        if moves.any(|of| of.involves(&node.id) && of.volumes.iter().any(|volume| volume == name)) {
+            let text = format!("{name} is being moved: see 'skep volume moves'");
+            return Err(fail(StatusCode::CONFLICT, text));
+        }
+        let (status, body) = self.request(node, Method::DELETE, &path(name)?).await?;
+        if status.is_success() {
+            self.api.events.tell(volumes::removal(node, name, uid, now()));
+            if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
+                self.forget(name, &node.id).await?;
+            }
+            return ok(&json!({"node": node_name(node)}));
+        }
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let reason = response["message"]
+            .as_str()
+            .unwrap_or("Docker refused it")
+            .to_string();
+        Err(fail(status, format!("node {}: {reason}", node_name(node))))
+    }
+
+    /// Removes the volume's record on this node, or on all nodes if `node_id` is empty.
+    async fn forget(&self, name: &str, node_id: &str) -> Result<(), ApiError> {
+        let change = Change::ForgetVolume(ForgetVolume {
+            volume: name.to_string(),
+            node_id: node_id.to_string(),
+        });
+        manager(self.api.daemon.membership())?.propose(change).await?;
+        Ok(())
+    }
+
+    /// The nodes that have a volume of this name.
+    pub async fn locations(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
+        let (responses, silent) = self.everywhere(&path(name)?).await;
+        if responses.is_empty() {
+            let mut text = format!("no node has a volume {name}");
+            if !silent.is_empty() {
+                text += &format!("; no answer from {}", silent.join(", "));
+            }
+            return Err(fail(StatusCode::NOT_FOUND, text));
+        }
+        Ok(responses)
+    }
+
+    /// What the Engines answer, and the names of the nodes that do not. Engines that have no such thing are left out.
+    async fn everywhere(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
+        let nodes = self.state.nodes.values().map(|node| &**node);
+        let members = nodes.filter(|node| !node.has_left);
+        let requests = members.map(|node| async move {
+            let response = match node.state() {
+                NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
+                _ => None,
+            };
+            (node, response)
+        });
+        let requests: Vec<_> = requests.collect();
+        let mut responses: Vec<_> = stream::iter(requests).buffer_unordered(AT_ONCE).collect().await;
+        responses.sort_by_key(|(node, _)| node_name(node));
+        let (mut found, mut silent) = (Vec::new(), Vec::new());
+        for (node, response) in responses {
+            match response {
+                Some((StatusCode::OK, body)) => {
+                    found.push((node, serde_json::from_slice(&body).unwrap_or_default()));
+                }
+                Some((StatusCode::NOT_FOUND, _)) => {}
+                _ => silent.push(node_name(node).to_string()),
+            }
+        }
+        (found, silent)
+    }
+
+    /// Asks the Engine of a node.
+    async fn request(
+        &self,
+        node: &Node,
+        method: Method,
+        path: &str,
+    ) -> Result<(StatusCode, Bytes), ApiError> {
+        if let Membership::Manager(member, _) = self.api.daemon.membership()
+            && member.node_id == node.id
+        {
+            return Ok(self.api.engine.ask(method, path, None).await?);
+        }
+        let exchange = async {
+            let mut connection =
+                visits::connect(manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
+            let response = visits::ask(&mut connection, &node.id, method, path).await?;
+            let status = response.status();
+            Ok((status, read_from_node(response.into_body(), path).await?))
+        };
+        let response = timeout(REQUEST_TIMEOUT, exchange).await;
+        response.unwrap_or_else(|_| {
+            let text = format!("node {} did not answer", node_name(node));
+            Err(fail(StatusCode::GATEWAY_TIMEOUT, text))
+        })
+    }
+}
+
+fn path(name: &str) -> Result<String, ApiError> {
+    let name = encode_name(name).ok_or_else(|| bad_request(format!("{name} is no name of a volume")))?;
+    Ok(format!("/volumes/{name}"))
+}

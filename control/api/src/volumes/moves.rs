@@ -1,0 +1,187 @@
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves
+//! that the user has confirmed. From then on the leader's planner drives them. `api/core/moves.rs` builds the answers.
+
+use futures_util::{StreamExt, stream};
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde::{Deserialize, Serialize};
+use skep_model::id::object_id;
+use skep_model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::volume::local;
+use skep_orchestrator::volume::moves::Users;
+
+use super::everywhere::{AT_ONCE, NodeClient};
+use crate::Api;
+use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::core::find;
+use crate::core::moves::{self, Proposal, Target, Wish};
+use crate::daemon::ApiError;
+
+/// `POST /skep/moves/proposal`. Without a volume, the request is about everything on `from`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MoveRequest {
+    pub volume: Option<String>,
+    pub from: Option<String>,
+    pub to: Option<String>,
+}
+
+pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
+    let (manager, state) = api.fresh_state().await?;
+    match (method, rest) {
+        ("GET", []) => ok(&moves::rows(&state)),
+        ("POST", ["proposal"]) => {
+            let client = NodeClient { api, state: &state };
+            ok(&propose(&client, read_own_json(body).await?).await?)
+        }
+        ("POST", []) => {
+            let start = confirmed(&state, read_own_json(body).await?)?;
+            let ids: Vec<String> = start.moves.iter().map(|of| of.id.clone()).collect();
+            manager.propose(Change::StartMoves(start)).await?;
+            ok(&ids)
+        }
+        ("DELETE", [id]) => {
+            let id = id.to_string();
+            manager.propose(Change::CancelMove(CancelMove { id })).await?;
+            ok(&())
+        }
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+fn conflict(text: String) -> ApiError {
+    fail(StatusCode::CONFLICT, text)
+}
+
+async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Proposal, ApiError> {
+    let state = client.state;
+    let volume = request
+        .volume
+        .as_deref()
+        .map(|volume| volume.trim_end_matches('/'));
+    let to = request
+        .to
+        .as_deref()
+        .map(|to| find::node(state, to))
+        .transpose()?;
+    let from: &Node = match (&request.from, volume) {
+        (Some(from), _) => find::node(state, from)?,
+        (None, Some(volume)) => source_of(client, volume).await?,
+        (None, None) => return Err(bad_request("name a volume, or a node with --from")),
+    };
+    if to.is_some_and(|to| to.id == from.id) {
+        return Err(conflict(format!("the data is on {} already", node_name(from))));
+    }
+    let users = Users::on(state, &from.id);
+    let (inventory, seeds) = match volume {
+        Some(volume) => {
+            let seeds = vec![volume.to_string()];
+            let linked = Vec::from_iter(users.group(&seeds).volumes);
+            (client.inventory(from, &linked).await?, seeds)
+        }
+        None => {
+            let inventory = client.full_inventory(from, &users).await?;
+            let seeds = moves::everything(&users, &inventory);
+            (inventory, seeds)
+        }
+    };
+    let names = Vec::from_iter(users.group(&seeds).volumes);
+    let mut targets = match to {
+        _ if names.is_empty() => Vec::new(),
+        Some(_) if volume.is_some() => Vec::new(),
+        _ => candidates(client, from, &names).await,
+    };
+    if let Some(node) =
+        to.filter(|to| !names.is_empty() && !targets.iter().any(|target| target.node.id == to.id))
+    {
+        let inventory = client.inventory(node, &names).await?;
+        targets.push(Target { node, inventory });
+    }
+    let wish = Wish {
+        seeds: &seeds,
+        to: to.map(|to| to.id.as_str()),
+        is_named: volume.is_some(),
+    };
+    Ok(moves::propose(&users, from, &inventory, &wish, targets))
+}
+
+/// The other nodes that answer.
+async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) -> Vec<Target<'a>> {
+    let others = client.state.ready_nodes().filter(|node| node.id != from.id);
+    let requests = others.map(|node| async move {
+        let inventory = client.inventory(node, names).await.ok()?;
+        Some(Target { node, inventory })
+    });
+    let requests: Vec<_> = requests.collect();
+    let responses: Vec<_> = stream::iter(requests).buffered(AT_ONCE).collect().await;
+    responses.into_iter().flatten().collect()
+}
+
+/// The node where tasks use the volume; else the node to which it last moved; else the only node that has it.
+async fn source_of<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
+    let state: &'a ClusterState = client.state;
+    let nodes = state.nodes.values().map(|node| &**node);
+    let is_used = |node: &&Node| Users::on(state, &node.id).volumes().contains(volume);
+    let mut nodes: Vec<&Node> = nodes.filter(is_used).collect();
+    if nodes.is_empty() {
+        nodes = match local::only_node(state, volume) {
+            Some(node) => vec![node],
+            None if volume.starts_with('/') => {
+                let text = format!("no task uses {volume} and names it in the label skep.volume.folders");
+                return Err(fail(StatusCode::NOT_FOUND, text));
+            }
+            None => client
+                .locations(volume)
+                .await?
+                .into_iter()
+                .map(|(node, _)| node)
+                .collect(),
+        };
+    }
+    match nodes.as_slice() {
+        [node] => Ok(node),
+        several => {
+            let names: Vec<&str> = several.iter().map(|node| node_name(node)).collect();
+            let names = names.join(", ");
+            Err(conflict(format!(
+                "{volume} is on several nodes, each with data of its own: choose one of {names} with --from"
+            )))
+        }
+    }
+}
+
+/// Checks the proposal again, because the user may have taken a while to confirm it.
+fn confirmed(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, ApiError> {
+    let from = find::node(state, &proposal.from_id)?;
+    if from.state() == NodeState::Down {
+        return Err(conflict(format!("{} is down", node_name(from))));
+    }
+    let users = Users::on(state, &from.id);
+    let mut moves = Vec::new();
+    for proposed in proposal.moves {
+        let (group, to) = (
+            users.group(&proposed.volumes),
+            find::node(state, &proposed.to_id)?,
+        );
+        if !group.volumes.iter().eq(&proposed.volumes) {
+            return Err(conflict(
+                "the services have changed: run the command again".to_string(),
+            ));
+        }
+        if let Some(reason) = group
+            .failed_precondition()
+            .or_else(|| group.unschedulable_reason(to, &[]))
+        {
+            return Err(conflict(reason));
+        }
+        moves.push(VolumeMove {
+            id: object_id(rand::random()),
+            services: group.services().into_iter().map(str::to_string).collect(),
+            volumes: proposed.volumes,
+            from: from.id.clone(),
+            to: to.id.clone(),
+            ..VolumeMove::default()
+        });
+    }
+    Ok(StartMoves { moves })
+}

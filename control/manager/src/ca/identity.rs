@@ -1,0 +1,255 @@
+//! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects damaged files, and keys that
+//! need the unlock key. `agent/src/core/role.rs` decides when to renew the certificate.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use skep_common::{FileContext, FileError, disk, if_found};
+use skep_model::{CertNames, Role};
+
+use super::UnlockKey;
+use super::names::names;
+
+/// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// CN of the certificate.
+    pub node_id: String,
+    /// O of the certificate.
+    pub cluster_id: String,
+    /// OU of the certificate: `swarm-manager` or `swarm-worker`.
+    pub role: Role,
+    /// The Raft id that the certificate names; 0 for a worker.
+    pub raft_id: u64,
+    pub cert_pem: String,
+    pub key_pem: String,
+    pub root_pem: String,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Identity")
+            .field("node_id", &self.node_id)
+            .field("cluster_id", &self.cluster_id)
+            .field("role", &self.role)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error(transparent)]
+    Read(#[from] FileError),
+    #[error("write {path}")]
+    Write { path: PathBuf, source: std::io::Error },
+    #[error("{path} is damaged: its checksum is wrong")]
+    Damaged { path: PathBuf },
+    #[error("the certificate in {path} is not a node certificate: {reason}")]
+    Malformed { path: PathBuf, reason: String },
+    #[error("the key of the certificate in {path} is locked, and no unlock key or a wrong one was given")]
+    Locked { path: PathBuf },
+}
+
+pub(crate) const CERT: &str = "node.crt";
+pub(crate) const ROOT: &str = "root.crt";
+/// Before the checksum at the end of both files. Readers of PEM skip what stands outside of its blocks (RFC 7468, section 2).
+const SUM_MARK: &str = "\nSHA-256 of what stands above: ";
+const KEY_MARK: &str = "-----BEGIN PRIVATE KEY-----";
+/// What stands in place of the key while managers are locked.
+const LOCKED_MARK: &str = "LOCKED PRIVATE KEY";
+
+impl Identity {
+    /// Reads the names out of the certificate; `None` when it is no node certificate.
+    pub fn from_pem(cert_pem: String, key_pem: String, root_pem: String) -> Option<Identity> {
+        let subject = read_names(&cert_pem)?.subject;
+        Some(Identity {
+            role: subject.role(),
+            node_id: subject.node_id,
+            cluster_id: subject.cluster_id,
+            raft_id: subject.raft_id,
+            cert_pem,
+            key_pem,
+            root_pem,
+        })
+    }
+
+    /// The node id of the identity in a directory, also while it is locked.
+    pub fn stored_node_id(directory: &Path) -> Result<Option<String>, IdentityError> {
+        let names = Identity::stored_names(directory)?;
+        Ok(names.map(|names| names.subject.node_id))
+    }
+
+    /// What the certificate in a directory says, also while its key is locked.
+    pub fn stored_names(directory: &Path) -> Result<Option<CertNames>, IdentityError> {
+        let bundle = read(&directory.join(CERT))?;
+        Ok(bundle.and_then(|bundle| read_names(&bundle)))
+    }
+
+    /// Reads the identity in a directory; `None` when there is none. `unlock` opens a key that is locked. Fails if the key
+    /// stays locked, or if a file is damaged.
+    pub fn load(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Identity>, IdentityError> {
+        let path = directory.join(CERT);
+        let Some(bundle) = read(&path)? else {
+            return Ok(None);
+        };
+        let malformed = |reason: &str| IdentityError::Malformed {
+            path: path.clone(),
+            reason: reason.to_string(),
+        };
+        // Certificate and key are one file, so that a renewal replaces both at once.
+        let parted = |mark: &str| bundle.find(mark).map(|at| bundle.split_at(at));
+        let (cert_pem, key_pem) = match (parted(KEY_MARK), parted(LOCKED_MARK)) {
+            (Some((cert, key)), _) => (cert, key.to_string()),
+            (None, Some((cert, locked))) => {
+                let opened = unlock.and_then(|unlock| open_key(unlock, cert, locked));
+                let key = opened.ok_or_else(|| IdentityError::Locked { path: path.clone() })?;
+                (cert, key)
+            }
+            (None, None) => return Err(malformed("it holds no private key")),
+        };
+        let root_pem =
+            read(&directory.join(ROOT))?.ok_or_else(|| malformed("root.crt is missing beside it"))?;
+        Identity::from_pem(cert_pem.to_string(), key_pem, root_pem)
+            .map(Some)
+            .ok_or_else(|| malformed("its names are not a node's"))
+    }
+
+    /// Writes the identity (mode 0600), its key locked with `lock` if there is one; after a crash the old or the new one is
+    /// there.
+    pub fn store(&self, directory: &Path, lock: Option<&UnlockKey>) -> Result<(), IdentityError> {
+        let path = directory.join(CERT);
+        let key = match lock {
+            None => self.key_pem.clone(),
+            Some(lock) => {
+                lock_key(lock, &self.cert_pem, &self.key_pem).ok_or_else(|| IdentityError::Malformed {
+                    path: path.clone(),
+                    reason: "its key could not be locked".to_string(),
+                })?
+            }
+        };
+        write(&directory.join(ROOT), self.root_pem.clone())?;
+        write(&path, format!("{}{key}", self.cert_pem))
+    }
+
+    /// What the certificate says; `None` where it cannot be read, which [`Identity::from_pem`] rules out.
+    pub fn names(&self) -> Option<CertNames> {
+        read_names(&self.cert_pem)
+    }
+}
+
+/// The names in the first certificate of a PEM text.
+fn read_names(pem: &str) -> Option<CertNames> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    names(&der)
+}
+
+/// A locked key: nonce and ciphertext in base 64, bound to its certificate.
+fn lock_key(lock: &UnlockKey, cert_pem: &str, key_pem: &str) -> Option<String> {
+    let nonce: [u8; 24] = rand::random();
+    let mut sealed = nonce.to_vec();
+    sealed.extend(lock.seal(cert_pem.as_bytes(), key_pem.as_bytes(), nonce)?);
+    Some(format!("{LOCKED_MARK}\n{}\n", STANDARD.encode(sealed)))
+}
+
+fn open_key(unlock: &UnlockKey, cert_pem: &str, locked: &str) -> Option<String> {
+    let text = locked.strip_prefix(LOCKED_MARK)?.trim();
+    let sealed = STANDARD.decode(text).ok()?;
+    let (nonce, sealed) = sealed.split_at_checked(24)?;
+    let plain = unlock.open(cert_pem.as_bytes(), sealed, nonce.try_into().ok()?)?;
+    String::from_utf8(plain.to_vec()).ok()
+}
+
+fn sum(text: &str) -> String {
+    STANDARD.encode(digest(&SHA256, text.as_bytes()))
+}
+
+/// Writes text with a checksum behind it: a flipped bit in a certificate shows as a failed handshake only, far from its
+/// cause.
+fn write(path: &Path, text: String) -> Result<(), IdentityError> {
+    let end = format!("{SUM_MARK}{}\n", sum(&text));
+    write_private(path, (text + &end).as_bytes())
+}
+
+/// `None`: there is no such file.
+fn read(path: &Path) -> Result<Option<String>, IdentityError> {
+    let Some(bytes) = if_found(disk::read(path)).on_file("read", path)? else {
+        return Ok(None);
+    };
+    let whole = String::from_utf8(bytes).ok().and_then(|text| {
+        let (text, end) = text.split_at(text.rfind(SUM_MARK)?);
+        let is_whole = end.strip_prefix(SUM_MARK)?.strip_suffix('\n')? == sum(text);
+        is_whole.then(|| text.to_string())
+    });
+    let damaged = || IdentityError::Damaged {
+        path: path.to_path_buf(),
+    };
+    whole.map(Some).ok_or_else(damaged)
+}
+
+/// Replaces a file with mode 0600. After a crash, the file has the old or the new content.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), IdentityError> {
+    disk::replace(path, content).map_err(|source| IdentityError::Write {
+        path: path.to_path_buf(),
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use skep_model::{Moment, Subject};
+
+    use super::*;
+    use crate::ca::authority::Authority;
+    use crate::ca::authority::{KeyRequest, NODE_LIFE, make_request};
+
+    #[test]
+    fn an_identity_survives_the_disk_and_is_private() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(Identity::load(directory.path(), None).unwrap(), None);
+        let authority = Authority::make().unwrap();
+        let (key, csr) = make_request().unwrap();
+        let subject = Subject {
+            node_id: "n1".into(),
+            cluster_id: "c1".into(),
+            raft_id: 1,
+            since: Moment::default(),
+        };
+        let request = KeyRequest::read(&csr).unwrap();
+        let cert = authority
+            .sign(&request, &subject, 1_800_000_000, NODE_LIFE)
+            .unwrap();
+        let identity = Identity::from_pem(cert, key, authority.root_pem).unwrap();
+        identity.store(directory.path(), None).unwrap();
+        assert_eq!(
+            Identity::load(directory.path(), None).unwrap(),
+            Some(identity.clone())
+        );
+        let mode = std::fs::metadata(directory.path().join(CERT))
+            .unwrap()
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(identity.names().unwrap().subject, subject);
+        for name in [CERT, ROOT] {
+            let path = directory.path().join(name);
+            let whole = std::fs::read(&path).unwrap();
+            for bit in 0..whole.len() * 8 {
+                let mut flipped = whole.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                std::fs::write(&path, &flipped).unwrap();
+                let loaded = Identity::load(directory.path(), None);
+                assert!(
+                    matches!(loaded, Err(IdentityError::Damaged { .. })),
+                    "{name}, bit {bit}"
+                );
+            }
+            std::fs::write(&path, &whole).unwrap();
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Checks whether a join token is valid now, and whether it is for a worker or a manager. Handles both permanent tokens and tokens
+//! with an expiry or a use limit. `token.rs` defines the format.
+
+use ring::digest::{SHA256, digest};
+use skep_model::*;
+use skep_orchestrator::awaited;
+use skep_orchestrator::state::ClusterState;
+
+use super::token;
+
+/// A valid token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invitation {
+    pub role: Role,
+    /// Id of the token if it has an end, else empty.
+    pub join_token: String,
+}
+
+/// What stands in the state for a token that has an end.
+pub fn token_digest(text: &str) -> Vec<u8> {
+    digest(&SHA256, text.as_bytes()).as_ref().to_vec()
+}
+
+/// The invitation that the presented text is; `None` if it is no valid token of this swarm.
+pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<Invitation> {
+    let manager = token::same(presented, &cluster.manager_token);
+    let worker = token::same(presented, &cluster.worker_token);
+    let permanent = |role| Invitation {
+        role,
+        join_token: String::new(),
+    };
+    if manager || worker {
+        return Some(permanent(if manager { Role::Manager } else { Role::Worker }));
+    }
+    let digest = token_digest(presented);
+    let mut tokens = cluster.join_tokens.iter();
+    let token = tokens.find(|token| token.digest == digest && token.is_valid(now))?;
+    Some(Invitation {
+        role: token.role(),
+        join_token: token.id.clone(),
+    })
+}
+
+/// The id and role of the awaited node whose token was presented; `None` for every other text.
+pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
+    let manager_token = &state.cluster.as_ref()?.manager_token;
+    state.nodes.values().find_map(|node| {
+        let role = awaited::open_role(node)?;
+        let is_meant = token::same(presented, &awaited::join_token(manager_token, &node.id));
+        is_meant.then(|| (node.id.clone(), role))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_lets_in_whom_it_was_made_for_until_its_end() {
+        let text = |number| token::make("root", [number; 16]);
+        let ending = |number: u8, role: Role, expires_at, uses_left| JoinToken {
+            id: format!("t{number}"),
+            role: role as i32,
+            digest: token_digest(&text(number)),
+            created_at: 0,
+            expires_at,
+            uses_left,
+        };
+        let cluster = Cluster {
+            worker_token: text(1),
+            manager_token: text(2),
+            join_tokens: vec![
+                ending(3, Role::Worker, 100, None),
+                ending(4, Role::Manager, 0, Some(1)),
+                ending(5, Role::Worker, 0, Some(0)),
+            ],
+            ..Default::default()
+        };
+        let found = |number, now| {
+            let found = invitation(&cluster, &text(number), now);
+            found.map(|invitation| (invitation.role, invitation.join_token))
+        };
+        assert_eq!(found(1, 0), Some((Role::Worker, String::new())));
+        assert_eq!(found(2, 0), Some((Role::Manager, String::new())));
+        assert_eq!(found(3, 99), Some((Role::Worker, "t3".to_string())));
+        assert_eq!(found(3, 100), None);
+        assert_eq!(found(4, i64::MAX), Some((Role::Manager, "t4".to_string())));
+        assert_eq!(found(5, 0), None);
+        assert_eq!(found(6, 0), None);
+    }
+}

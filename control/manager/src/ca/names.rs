@@ -1,0 +1,96 @@
+//! Writes and reads the fields of a node certificate ([`CertNames`]). CN, OU and O are the same as in swarmkit. Skep adds the
+//! attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id and issue time. `authority.rs` sets the lifetime.
+
+use ring::digest::{SHA256, digest};
+use skep_model::{CertNames, Moment, Role, Subject};
+use x509_parser::x509::AttributeTypeAndValue;
+
+/// `serialNumber` of a subject (X.520).
+pub(super) const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
+
+/// The value of the attribute `serialNumber`. `issued`: Unix seconds.
+pub(super) fn serial_number(subject: &Subject, issued: i64) -> String {
+    let Moment { generation, index } = subject.since;
+    format!("{generation}.{index}.{}.{issued}", subject.raft_id)
+}
+
+/// OU of a certificate.
+pub fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Manager => "swarm-manager",
+        Role::Worker => "swarm-worker",
+    }
+}
+
+/// SHA-256 of a public key (`SubjectPublicKeyInfo`).
+pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
+    digest(&SHA256, public_key).as_ref().to_vec()
+}
+
+/// Reads a DER certificate; `None` when it is no node's. Checks no signature: TLS did, or our own file is read.
+pub fn names(der: &[u8]) -> Option<CertNames> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let name = certificate.subject();
+    let serial = x509_parser::oid_registry::OID_X509_SERIALNUMBER;
+    let (since, raft_id, issued) = parse_serial_number(&only(name.iter_by_oid(&serial))?)?;
+    let subject = Subject {
+        node_id: only(name.iter_common_name())?,
+        cluster_id: only(name.iter_organization())?,
+        raft_id,
+        since,
+    };
+    let says_role = only(name.iter_organizational_unit())? == role_name(subject.role());
+    says_role.then(|| CertNames {
+        subject,
+        issued,
+        not_after: certificate.validity().not_after.timestamp(),
+        key: key_digest(certificate.public_key().raw),
+    })
+}
+
+/// The value of an attribute that stands there once.
+fn only<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<String> {
+    let value = values.next()?.as_str().ok()?.to_string();
+    values.next().is_none().then_some(value)
+}
+
+fn parse_serial_number(text: &str) -> Option<(Moment, u64, i64)> {
+    let mut parts = text.split('.');
+    let mut number = || parts.next()?.parse::<u64>().ok();
+    let (generation, index, raft_id, issued) = (number()?, number()?, number()?, number()?);
+    let is_whole = parts.next().is_none();
+    let since = Moment { generation, index };
+    is_whole.then_some((since, raft_id, i64::try_from(issued).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_number_reads_as_it_was_written() {
+        let subject = Subject {
+            node_id: "n".into(),
+            cluster_id: "c".into(),
+            raft_id: 4,
+            since: Moment {
+                generation: 2,
+                index: 120,
+            },
+        };
+        let text = serial_number(&subject, 1_800_000_000);
+        assert_eq!(text, "2.120.4.1800000000");
+        assert_eq!(
+            parse_serial_number(&text),
+            Some((subject.since, 4, 1_800_000_000))
+        );
+        for bad in ["", "1", "2.120.4", "2.120.4.1.5", "2.120.-4.1", "a.b.c.d"] {
+            assert_eq!(parse_serial_number(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn names_are_read_from_nothing_else() {
+        assert!(names(b"no certificate").is_none());
+    }
+}

@@ -1,0 +1,41 @@
+//! Creates and checks a proof that the swarm's log has reached a given entry. Nodes keep the proof and show it to managers, so that a
+//! manager notices if its disk was rolled back. `raft/recall.rs` handles that case.
+//!
+//! The proof is signed with a key that only managers have, so a node cannot claim a higher log index than a manager has given it.
+
+use ring::hmac::{HMAC_SHA256, Key, sign, verify};
+use skep_model::Seen;
+
+/// Sets this use of the key apart from any other.
+const DOMAIN: &[u8] = b"skep seen 1";
+
+fn message(index: u64) -> Vec<u8> {
+    [DOMAIN, &index.to_be_bytes()].concat()
+}
+
+/// The state at `index` is committed.
+pub fn prove(key: &[u8], index: u64) -> Seen {
+    let tag = sign(&Key::new(HMAC_SHA256, key), &message(index));
+    Seen {
+        index,
+        seal: tag.as_ref().to_vec(),
+    }
+}
+
+/// False as well for a proof from before the swarm was made anew from one manager's data.
+pub fn holds(key: &[u8], seen: &Seen) -> bool {
+    verify(&Key::new(HMAC_SHA256, key), &message(seen.index), &seen.seal).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_node_can_claim_more_than_it_was_told() {
+        let seen = prove(b"key", 7);
+        assert!(holds(b"key", &seen));
+        assert!(!holds(b"another", &seen));
+        assert!(!holds(b"key", &Seen { index: 8, ..seen }));
+    }
+}

@@ -1,0 +1,109 @@
+//! Provides the time on a manager. The manager uses its own clock, or the time of most managers if its own clock is wrong.
+//! `swarm/src/core/clock.rs` sets the tolerance, and `raft/time.rs` sets how often managers compare their clocks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use parking_lot::Mutex;
+use skep_model::{Nanos, Timestamp};
+use skep_orchestrator::clock::{median, settled};
+use tokio::time::Instant;
+
+/// A node's own clock, which may be wrong. Clones are the same clock.
+#[derive(Clone, Debug, Default)]
+pub struct Clock {
+    ahead: Arc<AtomicI64>,
+}
+
+impl Clock {
+    /// Unix time in nanoseconds.
+    pub fn now(&self) -> Timestamp {
+        let system = jiff::Timestamp::now().as_nanosecond() as Timestamp;
+        system.saturating_add(self.ahead.load(Ordering::Relaxed))
+    }
+
+    /// Unix time in seconds.
+    pub fn now_s(&self) -> i64 {
+        self.now().div_euclid(1_000_000_000)
+    }
+
+    /// Makes the clock differ from the system's: tests set clocks wrong that way.
+    pub fn set_ahead(&self, by: Nanos) {
+        self.ahead.store(by, Ordering::Relaxed);
+    }
+}
+
+/// The swarm's time as a manager knows it: that of most managers' clocks. It goes on by the kernel's count of time that passes,
+/// so that a clock that is set wrong changes nothing before the others are asked again.
+#[derive(Debug)]
+pub struct SwarmClock {
+    own: Clock,
+    /// What most clocks said, and when.
+    said: Mutex<Option<(Instant, Timestamp)>>,
+}
+
+impl SwarmClock {
+    pub fn new(own: Clock) -> SwarmClock {
+        SwarmClock {
+            own,
+            said: Mutex::new(None),
+        }
+    }
+
+    /// This manager's own clock.
+    pub fn own(&self) -> &Clock {
+        &self.own
+    }
+
+    /// Unix time in nanoseconds.
+    pub fn now(&self) -> Timestamp {
+        let own = self.own.now();
+        self.expected().map_or(own, |expected| settled(own, expected))
+    }
+
+    /// What most clocks said, with the time that has passed since.
+    fn expected(&self) -> Option<Timestamp> {
+        let (at, time) = (*self.said.lock())?;
+        let passed = Timestamp::try_from(at.elapsed().as_nanos()).unwrap_or(Timestamp::MAX);
+        Some(time.saturating_add(passed))
+    }
+
+    /// Unix time in seconds.
+    pub fn now_s(&self) -> i64 {
+        self.now().div_euclid(1_000_000_000)
+    }
+
+    /// The clocks of the other managers that answered. Where two halves disagree, the time stays what it was.
+    pub fn hear(&self, mut clocks: Vec<Timestamp>) {
+        clocks.push(self.own.now());
+        if clocks.len().is_multiple_of(2) {
+            clocks.extend(self.expected());
+        }
+        *self.said.lock() = median(clocks).map(|time| (Instant::now(), time));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Nanos = 3_600_000_000_000;
+
+    #[test]
+    fn a_clock_that_is_set_wrong_changes_nothing_while_most_are_right() {
+        let (own, right) = (Clock::default(), Clock::default());
+        let swarm = SwarmClock::new(own.clone());
+        let is_right = |swarm: &SwarmClock| swarm.now().abs_diff(right.now()) < HOUR.unsigned_abs() / 2;
+        swarm.hear(vec![right.now(), right.now()]);
+        for ahead in [-HOUR * 2000, -HOUR, HOUR, HOUR * 2000] {
+            own.set_ahead(ahead);
+            assert!(is_right(&swarm), "before the others are asked again");
+            swarm.hear(vec![right.now(), right.now()]);
+            assert!(is_right(&swarm));
+            swarm.hear(vec![right.now()]);
+            assert!(is_right(&swarm), "one against one");
+        }
+        swarm.hear(vec![]);
+        assert!(!is_right(&swarm), "who is alone has nothing else");
+    }
+}

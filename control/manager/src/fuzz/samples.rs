@@ -1,0 +1,166 @@
+//! The form of an input for the RPC fuzzer, and valid inputs. Protobuf is hard to write by hand, so the samples are built here.
+
+use prost::{Message, Oneof};
+use skep_fake_swarm::{MANAGER, SECOND, WORKER, World, description, network, service_spec};
+use skep_model::*;
+use skep_orchestrator::level;
+
+use crate::ca::token;
+use crate::raft::record::EntryRecord;
+use crate::rpc::hello::{Hello, Reach};
+use crate::rpc::wire::{AppendRequest, Beat, IssueRequest, NodeToManager, NodeWord, Report};
+
+/// Calls in the order in which they arrive. The corpus depends on these tags.
+#[derive(Clone, PartialEq, Message)]
+pub struct Calls {
+    #[prost(message, repeated, tag = "1")]
+    pub calls: Vec<Call>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Call {
+    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub body: Option<Body>,
+}
+
+/// The first three come from the worker, the next two from anybody, and the last two from a manager.
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Body {
+    #[prost(message, boxed, tag = "1")]
+    Session(Box<NodeToManager>),
+    #[prost(message, tag = "2")]
+    CreateAttachment(CreateAttachment),
+    #[prost(message, tag = "3")]
+    UpdateAttachment(UpdateAttachment),
+    #[prost(message, boxed, tag = "4")]
+    Issue(Box<IssueRequest>),
+    /// A certificate signing request as DER. As PEM, hardly any change would get past the base64.
+    #[prost(bytes = "vec", tag = "5")]
+    KeyRequest(Vec<u8>),
+    #[prost(message, boxed, tag = "6")]
+    Propose(Box<Command>),
+    #[prost(message, boxed, tag = "7")]
+    Append(Box<AppendRequest>),
+}
+
+pub fn all() -> Vec<Vec<u8>> {
+    let encode = |bodies: Vec<Body>| {
+        let calls = bodies.into_iter().map(|body| Call { body: Some(body) });
+        Calls {
+            calls: calls.collect(),
+        }
+        .encode_to_vec()
+    };
+    let lists = [of_worker(), vec![vec![issue()]], of_manager()];
+    lists.into_iter().flatten().map(encode).collect()
+}
+
+fn say(word: NodeWord) -> Body {
+    Body::Session(Box::new(NodeToManager { word: Some(word) }))
+}
+
+fn hello(hostname: &str) -> Body {
+    say(NodeWord::Hello(Hello {
+        description: Some(description(hostname)),
+        address: "192.0.2.2".to_string(),
+        data_path_address: "192.0.2.2".to_string(),
+        newest_level: level::NEWEST,
+        reach: Some(Reach { cut: vec![1] }),
+        ..Hello::default()
+    }))
+}
+
+fn of_worker() -> Vec<Vec<Body>> {
+    let world = World::new();
+    // One of the tasks belongs to the manager's node.
+    let reports = world.state.tasks.keys().map(|task_id| TaskReport {
+        task_id: task_id.clone(),
+        status: TaskStatus {
+            state: TaskState::Failed as i32,
+            timestamp: world.now,
+            err: "task: non-zero exit (1)".to_string(),
+            container: Some(ContainerStatus {
+                container_id: "c1".to_string(),
+                pid: 42,
+                exit_code: Some(1),
+            }),
+            ..TaskStatus::default()
+        },
+    });
+    let reports = reports.collect();
+    let attach = CreateAttachment {
+        id: "plain".to_string(),
+        network: "app".to_string(),
+        names: vec!["box".to_string()],
+        address: "10.0.0.77".to_string(),
+        ..CreateAttachment::default()
+    };
+    let attached = UpdateAttachment {
+        id: "plain".to_string(),
+        container_id: Some("c2".to_string()),
+        ..UpdateAttachment::default()
+    };
+    vec![
+        vec![hello("two")],
+        vec![hello(MANAGER)],
+        vec![
+            say(NodeWord::Heartbeat(Beat { now: world.now })),
+            say(NodeWord::Applied(1)),
+        ],
+        vec![say(NodeWord::Report(Report { reports }))],
+        vec![Body::CreateAttachment(attach), Body::UpdateAttachment(attached)],
+    ]
+}
+
+fn issue() -> Body {
+    Body::Issue(Box::new(IssueRequest {
+        token: token::make("", [7; 16]),
+        availability: Availability::Pause as i32,
+        address: "192.0.2.3".to_string(),
+        description: Some(description("three")),
+        newest_level: level::NEWEST,
+        ..IssueRequest::default()
+    }))
+}
+
+fn of_manager() -> Vec<Vec<Body>> {
+    let mut spec = service_spec("web");
+    spec.task.force_update = 1;
+    let create = CreateTask {
+        id: "extra".to_string(),
+        service_id: "id-web".to_string(),
+        slot: 3,
+        start_not_before: SECOND,
+        ..CreateTask::default()
+    };
+    let steps = [TaskAction::Create(create), TaskAction::Evict("task1".to_string())];
+    let steps = steps.map(|action| TaskStep { action: Some(action) }).to_vec();
+    let changes = [
+        network("other", true),
+        Change::UpdateService(UpdateService {
+            id: "id-web".to_string(),
+            version: World::new().state.services["id-web"].meta.version,
+            spec,
+            rollback: false,
+        }),
+        Change::PlanTasks(PlanTasks { steps }),
+        Change::RemoveNode(RemoveNode {
+            id: WORKER.to_string(),
+            force: true,
+        }),
+    ];
+    let propose = |change| {
+        let command = Command {
+            change: Some(change),
+            ..Command::default()
+        };
+        vec![Body::Propose(Box::new(command))]
+    };
+    let append = AppendRequest {
+        entries: vec![EntryRecord::default()],
+        prev: Some(Default::default()),
+        ..AppendRequest::default()
+    };
+    let append = vec![Body::Append(Box::new(append))];
+    changes.into_iter().map(propose).chain([append]).collect()
+}

@@ -1,0 +1,145 @@
+//! Compares the managers' states, which must be equal. A manager whose state differs from the majority's state loses its vote.
+//! `raft/audit.rs` hashes the states and stops such a manager.
+//!
+//! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers, nobody can tell which state is
+//! right.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use skep_common::chain;
+
+use super::members::Members;
+use crate::raft::propose::Proposer;
+use crate::rpc::wire::StateHash;
+
+const LOOK: Duration = Duration::from_secs(5);
+
+/// Hashes by index.
+type Hashes = BTreeMap<u64, Vec<u8>>;
+
+fn by_index(hashes: Vec<StateHash>) -> Hashes {
+    hashes
+        .into_iter()
+        .map(|state| (state.index, state.hash))
+        .collect()
+}
+
+/// The first entry at which a majority of the voters has the same hash, and this one another.
+fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, told: &BTreeMap<u64, Hashes>) -> Option<u64> {
+    let own = told.get(&raft_id)?;
+    let others = || told.iter().filter(|(id, _)| voters.contains(id));
+    let is_outvoted = |index: &u64, hash: &Vec<u8>| {
+        let mut counts: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
+        for theirs in others().filter_map(|(_, hashes)| hashes.get(index)) {
+            *counts.entry(theirs).or_default() += 1;
+        }
+        counts
+            .into_iter()
+            .any(|(theirs, count)| theirs != hash && count > voters.len() / 2)
+    };
+    own.iter()
+        .find(|(index, hash)| is_outvoted(index, hash))
+        .map(|(index, _)| *index)
+}
+
+pub struct Audit {
+    proposer: Arc<Proposer>,
+    members: Arc<Members>,
+    /// By Raft id: the hashes that each member has told.
+    told: Mutex<BTreeMap<u64, Hashes>>,
+}
+
+impl Audit {
+    pub fn new(proposer: Arc<Proposer>, members: Arc<Members>) -> Audit {
+        Audit {
+            proposer,
+            members,
+            told: Mutex::default(),
+        }
+    }
+
+    /// A member tells its hashes; answered with the entry at which its state differs from that of the others. It is no
+    /// voter then any more.
+    pub fn hear(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
+        let index = self.compare(raft_id, hashes)?;
+        let group = self.proposer.group();
+        if !group.keeps_quorum(raft_id, &group.answering()) {
+            tracing::error!(
+                raft_id,
+                index,
+                "the state of a manager differs from that of the others. It stays a voter, because there would be no quorum without it"
+            );
+            return None;
+        }
+        tracing::error!(
+            raft_id,
+            index,
+            "the state of a manager differs from that of the others: it is no voter any more"
+        );
+        let members = self.members.clone();
+        tokio::spawn(async move {
+            if let Err(error) = members.remove_member(raft_id).await {
+                tracing::warn!(raft_id, error = %chain(&error), "take a manager out of the votes");
+            }
+        });
+        Some(index)
+    }
+
+    fn compare(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
+        let voters = self.members.voters();
+        let mut told = self.told.lock();
+        told.retain(|id, _| voters.contains(id));
+        told.insert(raft_id, by_index(hashes));
+        told.insert(
+            self.proposer.group().raft_id(),
+            by_index(self.proposer.group().hashes()),
+        );
+        differs_at(raft_id, &voters, &told)
+    }
+}
+
+/// Runs while this manager leads: if its own state is the other one, another manager has to lead.
+pub async fn watch(audit: Arc<Audit>) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let own = audit.proposer.group().raft_id();
+        let hashes = audit.proposer.group().hashes();
+        if let Some(index) = audit.compare(own, hashes) {
+            tracing::error!(
+                index,
+                "the state of this manager, which leads, differs from that of the others"
+            );
+            audit.proposer.hand_over().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_of_all_voters_decides_and_without_one_nobody() {
+        let told = |all: &[(u64, &[(u64, u8)])]| -> BTreeMap<u64, Hashes> {
+            let hashes = |of: &[(u64, u8)]| of.iter().map(|(index, hash)| (*index, vec![*hash])).collect();
+            all.iter().map(|(id, of)| (*id, hashes(of))).collect()
+        };
+        let three = BTreeSet::from([1, 2, 3]);
+        let all = told(&[(1, &[(5, 1), (9, 1)]), (2, &[(9, 1)]), (3, &[(5, 2), (9, 2)])]);
+        assert_eq!(
+            differs_at(3, &three, &all),
+            Some(9),
+            "at 5 only two were compared"
+        );
+        assert_eq!(differs_at(1, &three, &all), None);
+        assert_eq!(differs_at(4, &three, &all), None);
+        let two = told(&[(1, &[(9, 1)]), (2, &[(9, 2)])]);
+        assert_eq!(differs_at(2, &BTreeSet::from([1, 2]), &two), None);
+        assert_eq!(differs_at(2, &three, &two), None);
+        let all_differ = told(&[(1, &[(9, 1)]), (2, &[(9, 2)]), (3, &[(9, 3)])]);
+        assert!((1..4).all(|id| differs_at(id, &three, &all_differ).is_none()));
+    }
+}

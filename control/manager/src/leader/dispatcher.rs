@@ -1,0 +1,417 @@
+//! Runs the leader's sessions with nodes, and records their heartbeats. Sets the default heartbeat period (also in
+//! `swarm/src/model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
+//! `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs` handles nodes whose heartbeats stop.
+
+pub mod feed;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use skep_model::*;
+use skep_orchestrator::planted::{Bug, is_planted};
+use skep_orchestrator::size;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::progress::Progress;
+use crate::clock::SwarmClock;
+use crate::rpc::hello::Hello;
+use crate::rpc::wire::{ManagerWord, NodeWord, Ordered, Redirect, Report, Welcome};
+
+/// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
+/// difference to the newest state.
+const WORDS: usize = 16;
+/// Orders for logs and visits that may wait for a node. Further callers wait for a place.
+const ORDERS: usize = 16;
+/// swarmkit's default; `ClusterSpec` may say another.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// How often a session that waits for room in the queue of news moves its node's last heartbeat forward.
+const EXCUSE: Duration = Duration::from_millis(250);
+
+pub struct Dispatcher {
+    /// Every heartbeat takes this lock, so nobody computes items while holding it.
+    inner: Mutex<Inner>,
+    wake: Notify,
+    news: mpsc::Sender<News>,
+    clock: Arc<SwarmClock>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// When this manager began to lead, or the heartbeat period changed; absent while it does not lead.
+    since: Option<Instant>,
+    next_id: u64,
+    heartbeat: Option<Duration>,
+    sessions: BTreeMap<String, Session>,
+    /// When each node's last heartbeat came, or its session began; sessions that ended included. See also [`Dispatcher::excuse`].
+    heard: BTreeMap<String, Instant>,
+    /// How far each node's clock was ahead of this manager's with its last heartbeat.
+    clocks: BTreeMap<String, Nanos>,
+}
+
+struct Session {
+    id: u64,
+    /// Where the node's connection comes from.
+    source: Option<IpAddr>,
+    /// What the node last said of itself.
+    hello: Hello,
+    /// [`Hello::peers_digest`] of the first greeting.
+    peers_digest: Vec<u8>,
+    words: mpsc::Sender<ManagerWord>,
+    /// A queue of its own, so that many orders never keep assignments waiting.
+    orders: mpsc::Sender<ManagerWord>,
+    ended: CancellationToken,
+    progress: Progress,
+}
+
+/// The stream's side of a session.
+pub struct Opened {
+    pub id: u64,
+    /// Begins with the welcome.
+    pub words: mpsc::Receiver<ManagerWord>,
+    pub orders: mpsc::Receiver<ManagerWord>,
+    pub ended: CancellationToken,
+    /// The greeting, if the queue of news was full. The caller must give it to [`Dispatcher::hear`] before the node's other words.
+    pub unheard: Option<Hello>,
+}
+
+/// Two machines are the same node: one has a copy of the other's disk.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "another machine, at {at}, is this node already. If this machine has a copy of its disk, run `docker swarm leave --force` here and join again"
+)]
+pub struct Copied {
+    at: IpAddr,
+}
+
+/// What a node last said of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Said {
+    pub state: NodeState,
+    pub message: String,
+}
+
+/// How a node is, as far as its heartbeats tell.
+pub struct Pulse {
+    /// Last heard; absent if never by this leader.
+    pub heard: Option<Instant>,
+    /// In its session; absent while it has none.
+    pub said: Option<Said>,
+}
+
+impl Dispatcher {
+    pub fn new(news: mpsc::Sender<News>, clock: Arc<SwarmClock>) -> Dispatcher {
+        Dispatcher {
+            inner: Mutex::new(Inner::default()),
+            wake: Notify::new(),
+            news,
+            clock,
+        }
+    }
+
+    /// Takes sessions from now on. `news` is the queue of what nodes said. What is left there of an earlier term is dropped: the node
+    /// may have died or moved since, and says everything again in its next session.
+    pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
+        while !is_planted(Bug::OldReports) && news.try_recv().is_ok() {}
+        let mut inner = self.inner.lock();
+        *inner = Inner {
+            since: Some(Instant::now()),
+            // Of an earlier term's session, whose stream may end only now.
+            next_id: inner.next_id,
+            ..Default::default()
+        };
+    }
+
+    /// Ends all sessions: nodes look for the new leader.
+    pub fn end(&self) {
+        let mut inner = self.inner.lock();
+        inner.since = None;
+        for (_, session) in std::mem::take(&mut inner.sessions) {
+            session.finish();
+        }
+    }
+
+    /// Opens a session, ending an older one of the same node; `None` while another manager leads.
+    ///
+    /// # Errors
+    /// Another machine is in session as this node.
+    pub fn open(
+        &self,
+        node_id: &str,
+        source: Option<IpAddr>,
+        hello: Hello,
+    ) -> Result<Option<Opened>, Copied> {
+        // One that calls from its own address is the original.
+        if source.is_none_or(|source| source.to_string() != hello.address) {
+            self.check_source(node_id, source)?;
+        }
+        Ok(self.open_checked(node_id, source, hello))
+    }
+
+    /// # Errors
+    /// Another machine is in session as this node, and was heard lately.
+    pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), Copied> {
+        let inner = self.inner.lock();
+        let patience = inner.heartbeat.unwrap_or(HEARTBEAT) * 2;
+        let is_heard = inner.heard.get(node_id).is_some_and(|at| at.elapsed() < patience);
+        let known = inner.sessions.get(node_id).and_then(|session| session.source);
+        match known.filter(|_| is_heard) {
+            Some(at) if source.is_some_and(|source| source != at) => Err(Copied { at }),
+            _ => Ok(()),
+        }
+    }
+
+    fn open_checked(&self, node_id: &str, source: Option<IpAddr>, hello: Hello) -> Option<Opened> {
+        let (words, receiver) = mpsc::channel(WORDS);
+        let (orders, ordered) = mpsc::channel(ORDERS);
+        let ended = CancellationToken::new();
+        let mut inner = self.inner.lock();
+        inner.since?;
+        inner.next_id += 1;
+        let id = inner.next_id;
+        let heartbeat = inner.heartbeat.unwrap_or(HEARTBEAT);
+        let news = News::Node(Box::new(hello.report(node_id)));
+        words.try_send(welcome(heartbeat)).ok()?;
+        let unheard = self.news.try_send(news).is_err().then(|| hello.clone());
+        let session = Session {
+            id,
+            source,
+            peers_digest: hello.peers_digest.clone(),
+            hello,
+            words,
+            orders,
+            ended: ended.clone(),
+            progress: Progress::default(),
+        };
+        inner.heard.insert(node_id.to_string(), Instant::now());
+        if let Some(older) = inner.sessions.insert(node_id.to_string(), session) {
+            older.finish();
+        }
+        drop(inner);
+        self.wake.notify_one();
+        Some(Opened {
+            id,
+            words: receiver,
+            orders: ordered,
+            ended,
+            unheard,
+        })
+    }
+
+    /// A node said something in its session.
+    pub async fn hear(&self, node_id: &str, id: u64, word: NodeWord) {
+        let ended = {
+            let mut inner = self.inner.lock();
+            let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
+                return;
+            };
+            let ended = session.ended.clone();
+            if let NodeWord::Applied(index) = &word
+                && session.progress.acknowledge(*index)
+            {
+                self.wake.notify_one();
+            }
+            if let NodeWord::Hello(hello) = &word {
+                session.hello.clone_from(hello);
+            }
+            // Heartbeats alone, as in Swarm: a node that dies right after a report would be missed up to a period later.
+            if let NodeWord::Heartbeat(beat) = &word {
+                inner.heard.insert(node_id.to_string(), Instant::now());
+                let ahead = beat.now.saturating_sub(self.clock.now());
+                inner.clocks.insert(node_id.to_string(), ahead);
+            }
+            ended
+        };
+        let news = match word {
+            NodeWord::Heartbeat(_) | NodeWord::Applied(_) => return,
+            NodeWord::Report(Report { mut reports }) => {
+                reports
+                    .iter_mut()
+                    .for_each(|report| size::clip_status(&mut report.status));
+                News::Tasks {
+                    node_id: node_id.to_string(),
+                    session: id,
+                    reports,
+                }
+            }
+            NodeWord::Hello(hello) => News::Node(Box::new(hello.report(node_id))),
+        };
+        // News that waits for room in the queue must not outlive its session.
+        tokio::select! {
+            biased;
+            () = ended.cancelled() => {}
+            Ok(()) = self.news.send(news) => {}
+            () = self.excuse(node_id) => {}
+        }
+    }
+
+    /// Does not count the time in which a node's heartbeats are unread because the queue of reports is full. Never returns.
+    async fn excuse(&self, node_id: &str) {
+        loop {
+            let began = Instant::now();
+            tokio::time::sleep(EXCUSE).await;
+            if let Some(heard) = self.inner.lock().heard.get_mut(node_id) {
+                *heard = (*heard + began.elapsed()).min(Instant::now());
+            }
+        }
+    }
+
+    /// Ends the node's session if it still has this id. The node is not down by that: its heartbeats decide.
+    pub fn close(&self, node_id: &str, id: u64) {
+        let mut inner = self.inner.lock();
+        if inner
+            .sessions
+            .get(node_id)
+            .is_some_and(|session| session.id == id)
+            && let Some(session) = inner.sessions.remove(node_id)
+        {
+            session.finish();
+            // It no longer holds up the release of tasks.
+            self.wake.notify_one();
+        }
+    }
+
+    /// Ends a node's session, whichever it is.
+    pub fn drop_session(&self, node_id: &str) {
+        if let Some(session) = self.inner.lock().sessions.remove(node_id) {
+            session.finish();
+            self.wake.notify_one();
+        }
+    }
+
+    /// Passes another manager's order on to a node, if this manager leads.
+    pub async fn pass_on(&self, node_id: &str, order: ManagerWord) -> Ordered {
+        let leads = self.since().is_some();
+        let told = leads && self.order(node_id, order).await;
+        Ordered { leads, told }
+    }
+
+    /// Gives a node an order, and waits while its queue is full. False: the node is in no session here, or its session ended.
+    async fn order(&self, node_id: &str, order: ManagerWord) -> bool {
+        let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
+        let Some((orders, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
+            return false;
+        };
+        ended
+            .run_until_cancelled(orders.send(order))
+            .await
+            .is_some_and(|sent| sent.is_ok())
+    }
+
+    /// Tells all sessions how far the swarm is. One that is too slow hears it the next time.
+    pub fn tell_seen(&self, seen: &Seen) {
+        for (node_id, session) in &self.inner.lock().sessions {
+            if session.words.try_send(ManagerWord::Seen(seen.clone())).is_err() {
+                tracing::debug!(node_id, "a slow node does not hear how far the swarm is");
+            }
+        }
+    }
+
+    /// When this manager began to lead.
+    pub fn since(&self) -> Option<Instant> {
+        self.inner.lock().since
+    }
+
+    pub fn pulse(&self, node_id: &str) -> Pulse {
+        let inner = self.inner.lock();
+        Pulse {
+            heard: inner.heard.get(node_id).copied(),
+            said: inner.sessions.get(node_id).map(|session| Said {
+                state: session.hello.state(),
+                message: session.hello.problems(),
+            }),
+        }
+    }
+
+    /// How far the clock of each node that was heard is ahead, all by the same clock.
+    pub fn clocks(&self) -> BTreeMap<String, Nanos> {
+        self.inner.lock().clocks.clone()
+    }
+
+    /// By id of each node in session that has tested its network: the indexes of those whom it does not reach, or who do not
+    /// reach it.
+    pub fn reach(&self) -> BTreeMap<String, BTreeSet<u32>> {
+        let inner = self.inner.lock();
+        let sessions = inner.sessions.iter();
+        let told = sessions.filter_map(|(node_id, session)| Some((node_id, session.hello.reach.as_ref()?)));
+        told.map(|(node_id, reach)| (node_id.clone(), reach.cut.iter().copied().collect()))
+            .collect()
+    }
+
+    /// By id of each node in session: the Raft index up to which its tables follow the state.
+    pub fn tables(&self) -> BTreeMap<String, u64> {
+        let inner = self.inner.lock();
+        let sessions = inner.sessions.iter();
+        sessions
+            .map(|(node_id, session)| (node_id.clone(), session.progress.clean()))
+            .collect()
+    }
+}
+
+impl Inner {
+    /// Tells all sessions of another heartbeat period. Nodes have as long as after a change of leader to follow it.
+    fn beat(&mut self, period: Duration) {
+        // A session that opened before the term's first round was told the default.
+        if self.heartbeat.replace(period).unwrap_or(HEARTBEAT) == period {
+            return;
+        }
+        self.since = self.since.map(|_| Instant::now());
+        let word = welcome(period);
+        for (node_id, session) in &self.sessions {
+            // One whose queue is full is dropped by its heartbeats, and welcomed anew.
+            if session.words.try_send(word.clone()).is_err() {
+                tracing::debug!(node_id, "a slow node does not hear of the new heartbeat period");
+            }
+        }
+    }
+}
+
+fn welcome(period: Duration) -> ManagerWord {
+    ManagerWord::Welcome(Welcome {
+        heartbeat_period_ms: period.as_millis() as u64,
+    })
+}
+
+impl Session {
+    fn finish(self) {
+        // A full queue ends with the stream just the same.
+        if self
+            .words
+            .try_send(ManagerWord::Redirect(Redirect::default()))
+            .is_err()
+        {
+            tracing::debug!("a session ended without a word");
+        }
+        self.ended.cancel();
+    }
+}
+
+/// How often nodes say that they live.
+pub fn heartbeat_period(state: &ClusterState) -> Duration {
+    let nanos = state
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.spec.dispatcher.heartbeat_period);
+    nanos
+        .and_then(|nanos| u64::try_from(nanos).ok())
+        .filter(|n| *n > 0)
+        .map_or(HEARTBEAT, Duration::from_nanos)
+}
+
+/// One thing that a node said.
+pub enum News {
+    Node(Box<ReportNode>),
+    Tasks {
+        node_id: String,
+        session: u64,
+        reports: Vec<TaskReport>,
+    },
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,256 @@
+//! Sends each node in session what has changed in its items, in rounds. Paces the rounds, and limits how many nodes get their complete
+//! set at a time. `swarm/src/core/assign/catalog.rs` keeps the items.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_model::*;
+use skep_orchestrator::assign::catalog::Catalog;
+use skep_orchestrator::assign::view::View;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{Dispatcher, heartbeat_period};
+use crate::leader::progress::release;
+use crate::rpc::wire::ManagerWord;
+
+/// When to look again at a node that had to wait.
+const RETRY: Duration = Duration::from_millis(50);
+/// A round is followed by a pause of this length for each session, and by [`PAUSE_OF_MESSAGE`] for each message. In a large and busy
+/// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
+const PAUSE_OF_SESSION: Duration = Duration::from_micros(20);
+const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(150);
+/// A shorter pause is skipped, so a small swarm never waits.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// A round yields its thread after serving so many nodes. On a busy leader, each yield waits for all other work that is due.
+const NODES_OF_TURN: usize = 16;
+/// The most complete sets that are sent at a time. A set lists all nodes, and stays in the leader's memory until its node has read it.
+pub const COMPLETE_SETS: usize = 128;
+/// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.
+const ON_ITS_WAY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+struct Feed {
+    state: Arc<ClusterState>,
+    catalog: Catalog,
+    released: BTreeSet<String>,
+    /// The items that each session was sent, by session id. A session is absent until it has got its complete set.
+    sent: BTreeMap<u64, Sent>,
+}
+
+struct Sent {
+    view: View,
+    /// The Raft index in the last message.
+    index: u64,
+    /// When the complete set was sent.
+    began: Instant,
+}
+
+/// A session at the beginning of a round.
+struct Listener {
+    node_id: String,
+    session: u64,
+    /// See [`crate::leader::progress::Progress::clean`].
+    clean: u64,
+    /// False: the node has not taken what waits for it.
+    has_room: bool,
+}
+
+/// The result of one round of messages to the nodes.
+#[derive(Default)]
+struct Round {
+    sessions: u32,
+    messages: u32,
+    /// A node has to wait for its items.
+    is_unfinished: bool,
+}
+
+/// Dispatches at every change of the state, of the sessions and of what they acknowledged. Runs while this manager leads.
+pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Arc<ClusterState>>) {
+    let mut feed = Feed::default();
+    loop {
+        let now = state.borrow_and_update().clone();
+        let round = feed.round(&dispatcher, now).await;
+        let pause = PAUSE_OF_SESSION * round.sessions + PAUSE_OF_MESSAGE * round.messages;
+        if pause >= SHORTEST_PAUSE {
+            sleep(pause.min(LONGEST_PAUSE)).await;
+        }
+        tokio::select! {
+            changed = state.changed() => if changed.is_err() {
+                return;
+            },
+            () = dispatcher.wake.notified() => {}
+            () = sleep(RETRY), if round.is_unfinished => {}
+        }
+    }
+}
+
+impl Feed {
+    async fn round(&mut self, dispatcher: &Dispatcher, state: Arc<ClusterState>) -> Round {
+        if !Arc::ptr_eq(&self.state, &state) {
+            dispatcher.follow(&self.state, &state);
+            self.catalog.follow(&state);
+            self.state = state;
+        }
+        let listeners = dispatcher.listeners();
+        let open: BTreeSet<u64> = listeners.iter().map(|listener| listener.session).collect();
+        self.sent.retain(|session, _| open.contains(session));
+        self.release(listeners.iter().map(|listener| listener.clean));
+        let is_on_its_way = |listener: &&Listener| {
+            listener.clean == 0
+                && self
+                    .sent
+                    .get(&listener.session)
+                    .is_some_and(|sent| sent.began.elapsed() < ON_ITS_WAY)
+        };
+        let mut complete_sets = listeners.iter().filter(is_on_its_way).count();
+        let (mut round, mut served) = (Round::default(), 0);
+        for listener in &listeners {
+            round.sessions += 1;
+            let sent = self.sent.get(&listener.session);
+            if sent.is_some_and(|sent| self.catalog.is_current(&listener.node_id, &sent.view)) {
+                dispatcher.send(listener, self.state.index, None);
+                continue;
+            }
+            // A node that is not in the state was removed; an empty set would make it stop everything. A node whose first session
+            // the state does not know yet is told no keys: when that node is gone, nobody would know that it has them.
+            if !self
+                .state
+                .nodes
+                .get(&listener.node_id)
+                .is_some_and(|node| node.had_session)
+            {
+                continue;
+            }
+            if !listener.has_room || sent.is_none() && complete_sets >= COMPLETE_SETS {
+                round.is_unfinished = true;
+                continue;
+            }
+            complete_sets += usize::from(sent.is_none());
+            // A complete set is enough work for a whole turn.
+            served += if sent.is_none() { NODES_OF_TURN } else { 1 };
+            self.tell(dispatcher, listener, &mut round);
+            if served >= NODES_OF_TURN {
+                served = 0;
+                // Lets the connections take the messages, and lets heartbeats and Raft use this thread.
+                tokio::task::yield_now().await;
+            }
+        }
+        // A node that was sent nothing has just caught up without an acknowledgement.
+        if !self.catalog.withdrawn().is_empty()
+            && self.release(dispatcher.listeners().iter().map(|listener| listener.clean))
+        {
+            dispatcher.wake.notify_one();
+        }
+        round
+    }
+
+    /// Releases the tasks that all nodes have taken out of their tables. Returns whether anything has changed.
+    fn release(&mut self, clean: impl Iterator<Item = u64>) -> bool {
+        let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
+        let has_changed = release(&mut self.released, withdrawn, clean);
+        if has_changed {
+            self.catalog.release(&self.released);
+        }
+        has_changed
+    }
+
+    /// Sends the difference to what the node was sent before.
+    fn tell(&mut self, dispatcher: &Dispatcher, listener: &Listener, round: &mut Round) {
+        let (view, index) = (self.catalog.view(&listener.node_id), self.state.index);
+        let sent = self.sent.get(&listener.session);
+        let mut message = Assignments {
+            results_in: index,
+            peers_digest: view.peers_digest(),
+            ..Assignments::default()
+        };
+        if let Some(sent) = sent {
+            message.set_kind(AssignmentsKind::Incremental);
+            message.applies_to = sent.index;
+            message.changes = sent.view.changes_to(&view);
+        } else {
+            let kept = self.catalog.kept_peers(&dispatcher.peers_digest(listener));
+            message.set_kind(AssignmentsKind::Complete);
+            message.keeps_peers = kept.is_some();
+            message.changes = kept.unwrap_or_default().changes_to(&view);
+        }
+        let began = sent.map_or_else(Instant::now, |sent| sent.began);
+        let (message, told) = match sent {
+            Some(sent) if message.changes.is_empty() => (None, sent.index),
+            _ => (Some(message), index),
+        };
+        round.messages += u32::from(message.is_some());
+        if dispatcher.send(listener, index, message) {
+            self.sent.insert(
+                listener.session,
+                Sent {
+                    view,
+                    index: told,
+                    began,
+                },
+            );
+        } else {
+            round.is_unfinished = true;
+        }
+    }
+}
+
+impl Dispatcher {
+    /// Takes over the heartbeat period, and forgets the nodes that were removed.
+    fn follow(&self, old: &ClusterState, state: &ClusterState) {
+        let mut inner = self.inner.lock();
+        inner.beat(heartbeat_period(state));
+        // A removed node can still send heartbeats for a moment, so the numbers are compared too.
+        if old.nodes.changes_to(&state.nodes).next().is_some() || inner.heard.len() > state.nodes.len() {
+            inner.heard.retain(|node_id, _| state.nodes.contains_key(node_id));
+            inner
+                .clocks
+                .retain(|node_id, _| state.nodes.contains_key(node_id));
+        }
+    }
+
+    fn listeners(&self) -> Vec<Listener> {
+        let inner = self.inner.lock();
+        let listeners = inner.sessions.iter().map(|(node_id, session)| Listener {
+            node_id: node_id.clone(),
+            session: session.id,
+            clean: session.progress.clean(),
+            has_room: session.words.capacity() > 0,
+        });
+        listeners.collect()
+    }
+
+    /// The digest in the session's first greeting. Empty if the session has ended.
+    fn peers_digest(&self, listener: &Listener) -> Vec<u8> {
+        let inner = self.inner.lock();
+        let session = inner
+            .sessions
+            .get(&listener.node_id)
+            .filter(|session| session.id == listener.session);
+        session.map_or_else(Vec::new, |session| session.peers_digest.clone())
+    }
+
+    /// Sends the message, if there is one, and records that the node has been told the state at `index`. Returns false if the session
+    /// has ended or its queue is full.
+    fn send(&self, listener: &Listener, index: u64, message: Option<Assignments>) -> bool {
+        let mut inner = self.inner.lock();
+        let session = inner.sessions.get_mut(&listener.node_id);
+        let Some(session) = session.filter(|session| session.id == listener.session) else {
+            return false;
+        };
+        let is_sent = message.is_some();
+        if message.is_some_and(|message| {
+            session
+                .words
+                .try_send(ManagerWord::Assignments(message.into()))
+                .is_err()
+        }) {
+            return false;
+        }
+        session.progress.compute(index, is_sent);
+        true
+    }
+}

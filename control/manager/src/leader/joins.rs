@@ -1,0 +1,284 @@
+//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to answer at its address and to
+//! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs`
+//! is the newcomer's side.
+//!
+//! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request repeatedly, and becomes a
+//! voter only while the leader handles one of these requests. A refusal guarantees that the newcomer is not a voter, so the newcomer
+//! can safely remove its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use parking_lot::{Mutex, MutexGuard};
+use skep_common::chain;
+use skep_model::{Node, ReportNode, Role};
+use skep_orchestrator::planted::{Bug, is_planted};
+use tokio::time::{Instant, timeout};
+
+use super::members::{MemberError, Members};
+use crate::raft::catch_up::{caught_up, copy_bytes};
+use crate::raft::group::Group;
+use crate::raft::network::patience;
+use crate::raft::pulse::Pulses;
+use crate::raft::types::Member;
+
+/// How long a new manager may take to answer at its advertised address.
+const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one request waits for the learner to catch up.
+const WAIT: Duration = Duration::from_secs(3);
+/// A join has failed when the newcomer has not asked, or has not answered, for this long.
+const ABANDONED: Duration = Duration::from_secs(30);
+
+/// What became of one request to join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joining {
+    Voter,
+    CatchingUp,
+    /// This manager does not lead, or cannot commit now. The newcomer asks again.
+    Undecided,
+}
+
+#[derive(Clone, Copy)]
+struct Attempt {
+    term: u64,
+    began: Instant,
+    asked: Instant,
+}
+
+/// The joins that are under way, by Raft id.
+#[derive(Default)]
+struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
+
+impl Attempts {
+    /// Notes that a newcomer asks. Returns how long its join has taken in this term.
+    fn ask(&self, raft_id: u64, term: u64) -> Duration {
+        let mut attempts = self.of_term(term);
+        let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
+        attempt.asked = Instant::now();
+        attempt.began.elapsed()
+    }
+
+    /// Whether a newcomer has not asked for long. The time counts from this term's first look at the newcomer.
+    fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
+        let mut attempts = self.of_term(term);
+        let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
+        attempt.asked.elapsed() >= ABANDONED
+    }
+
+    fn end(&self, raft_id: u64, term: u64) {
+        self.of_term(term).remove(&raft_id);
+    }
+
+    fn of_term(&self, term: u64) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
+        let mut attempts = self.0.lock();
+        attempts.retain(|_, attempt| attempt.term == term);
+        attempts
+    }
+}
+
+impl Attempt {
+    fn new(term: u64) -> Attempt {
+        let now = Instant::now();
+        Attempt {
+            term,
+            began: now,
+            asked: now,
+        }
+    }
+}
+
+fn not_in_reach(member: &Member) -> MemberError {
+    MemberError::NotInReach {
+        address: member.address.clone(),
+    }
+}
+
+/// Takes new managers in, on the leader.
+pub struct Joins {
+    group: Arc<Group>,
+    pulses: Arc<Pulses>,
+    members: Arc<Members>,
+    attempts: Attempts,
+}
+
+impl Joins {
+    pub fn new(group: Arc<Group>, pulses: Arc<Pulses>, members: Arc<Members>) -> Joins {
+        Joins {
+            group,
+            pulses,
+            members,
+            attempts: Attempts::default(),
+        }
+    }
+
+    /// Takes a manager's join one step further. `address` is where a promoted or restarted manager listens; a voter moves
+    /// there. `None`: the manager joins by token, and its node is removed if the join fails.
+    ///
+    /// # Errors
+    /// The join has failed and was undone, or a voter cannot be reached at its new address.
+    pub async fn join(&self, node_id: &str, address: Option<&str>) -> Result<Joining, MemberError> {
+        if !self.group.leads() {
+            return Ok(Joining::Undecided);
+        }
+        let node = self.members.node(node_id);
+        let node = node.ok_or_else(|| MemberError::NotManager(node_id.to_string()))?;
+        let member = Member {
+            node_id: node.id.clone(),
+            address: address.unwrap_or(&node.manager_address).to_string(),
+        };
+        let is_voter = self.members.voters().contains(&node.raft_id);
+        let step = if is_voter {
+            self.place(&node, &member).await.map(|()| Joining::Voter)
+        } else {
+            self.add(&node, &member).await
+        };
+        let failure = match step {
+            Ok(joining) => return Ok(joining),
+            Err(error) if error.is_passing() => error,
+            Err(error) if is_voter => return Err(error),
+            Err(error) => match self.undo_join(&node, address.is_none()).await {
+                Ok(()) => return Err(error),
+                Err(failure) => failure,
+            },
+        };
+        tracing::warn!(node_id, error = %chain(&failure), "a join has to be tried again");
+        Ok(Joining::Undecided)
+    }
+
+    async fn add(&self, node: &Node, member: &Member) -> Result<Joining, MemberError> {
+        self.check_wanted(node)?;
+        let (raft_id, term) = (node.raft_id, self.group.term());
+        let taken = self.attempts.ask(raft_id, term);
+        self.place(node, member).await?;
+        let is_early = is_planted(Bug::EarlyVoter);
+        if is_early || timeout(WAIT, caught_up(&self.group, raft_id)).await == Ok(true) {
+            let _turn = self.members.turn().await;
+            self.check_wanted(node)?;
+            if self.pulses.can_add(raft_id).await {
+                self.members
+                    .change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
+                    .await?;
+                self.attempts.end(raft_id, term);
+                return Ok(Joining::Voter);
+            }
+        }
+        let last_sign = self.group.peers().last_sign(raft_id);
+        if last_sign.map_or(taken, |at| at.elapsed().min(taken)) > ABANDONED {
+            return Err(not_in_reach(member));
+        }
+        let bytes = copy_bytes(&self.group);
+        if taken > ABANDONED + patience(bytes) {
+            return Err(MemberError::TooSlow {
+                mib: bytes.div_ceil(1 << 20),
+                seconds: taken.as_secs(),
+            });
+        }
+        Ok(Joining::CatchingUp)
+    }
+
+    /// A node may be demoted, or may leave, while it catches up.
+    fn check_wanted(&self, asking: &Node) -> Result<(), MemberError> {
+        let is_wanted = self.members.node(&asking.id).is_some_and(|node| {
+            let stays = node.spec.role() == Role::Manager && !node.has_left;
+            stays && node.raft_id != 0 && node.raft_id == asking.raft_id
+        });
+        if is_wanted {
+            Ok(())
+        } else {
+            Err(MemberError::NotManager(asking.id.clone()))
+        }
+    }
+
+    /// Has the Raft group and the state look for a manager at its address. A manager that is no member becomes a learner.
+    ///
+    /// The Raft group hears first, because any other commit may need this member. The entry counts as soon as it is in the
+    /// leader's log.
+    async fn place(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
+        if self.group.membership().get_node(&node.raft_id) != Some(member) {
+            if node.raft_id != self.group.raft_id() {
+                self.reach(member).await?;
+            }
+            let _turn = self.members.turn().await;
+            let placed = BTreeMap::from([(node.raft_id, member.clone())]);
+            self.members.change(ChangeMembers::SetNodes(placed)).await?;
+        }
+        self.report_address(node, &member.address).await
+    }
+
+    async fn reach(&self, member: &Member) -> Result<(), MemberError> {
+        let reply = self.group.peers().sound_out(member, REACH_TIMEOUT).await;
+        reply.map(drop).ok_or_else(|| not_in_reach(member))
+    }
+
+    async fn report_address(&self, node: &Node, address: &str) -> Result<(), MemberError> {
+        let known = self.members.node(&node.id);
+        if known.is_none_or(|known| known.manager_address == address) {
+            return Ok(());
+        }
+        let report = ReportNode {
+            id: node.id.clone(),
+            manager_address: Some(address.to_string()),
+            ..Default::default()
+        };
+        self.members.report(report).await
+    }
+
+    /// Takes a newcomer out of the Raft group and out of the list of managers. `forgets`: the node is removed, too. Fails if
+    /// the newcomer has become a voter meanwhile.
+    async fn undo_join(&self, node: &Node, forgets: bool) -> Result<(), MemberError> {
+        tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
+        let _turn = self.members.turn().await;
+        self.members.remove_learner(node.raft_id).await?;
+        self.attempts.end(node.raft_id, self.group.term());
+        if forgets {
+            self.members.forget(&node.id).await
+        } else {
+            self.report_address(node, "").await
+        }
+    }
+
+    /// Undoes the joins of managers that ask no more. Their nodes stay, because a manager that crashed goes on with its join
+    /// when it is back. [`super::newcomers`] removes the nodes that never return.
+    pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
+        let (membership, voters) = (self.group.membership(), self.members.voters());
+        let state = self.group.state().borrow().clone();
+        for node in state.nodes.values() {
+            let is_listed = membership.get_node(&node.raft_id).is_some();
+            let is_announced = !node.had_session && !node.manager_address.is_empty();
+            let joins = !voters.contains(&node.raft_id) && (is_listed || is_announced);
+            if joins && self.attempts.is_abandoned(node.raft_id, self.group.term()) {
+                self.undo_join(node, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// For tests: the newcomers have not asked for long.
+    #[cfg(test)]
+    pub(crate) fn age_joins(&self) {
+        for attempt in self.attempts.of_term(self.group.term()).values_mut() {
+            attempt.asked -= ABANDONED;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_join_is_abandoned_when_nobody_asks_and_each_term_counts_anew() {
+        let attempts = Attempts::default();
+        assert!(!attempts.is_abandoned(2, 1));
+        tokio::time::advance(ABANDONED / 2).await;
+        assert_eq!(attempts.ask(2, 1), ABANDONED / 2);
+        tokio::time::advance(ABANDONED / 2).await;
+        assert!(!attempts.is_abandoned(2, 1));
+        tokio::time::advance(ABANDONED / 2).await;
+        assert!(attempts.is_abandoned(2, 1));
+        assert!(!attempts.is_abandoned(2, 3));
+        assert_eq!(attempts.ask(2, 3), Duration::ZERO);
+    }
+}

@@ -1,0 +1,31 @@
+//! The Raft log as the leader's loops use it. Tests implement this trait with scripted answers.
+
+use std::sync::Arc;
+
+use skep_model::{Applied, Change, Timestamp};
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::watch;
+
+use crate::raft::propose::{ControlError, Proposer};
+
+pub trait Log {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
+    /// The time by the clocks of most managers.
+    fn now(&self) -> Timestamp;
+    /// Returns when the change is applied on this manager. Fails once another manager leads.
+    fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send;
+}
+
+impl Log for Proposer {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.group().state()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.group().clock().now()
+    }
+
+    fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send {
+        self.propose_as_leader(change)
+    }
+}

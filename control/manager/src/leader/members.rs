@@ -1,0 +1,245 @@
+//! Removes managers from the Raft group when they leave, are demoted or are removed. Refuses changes that would lose the quorum ("loss
+//! of quorum", "the last manager"). `joins.rs` adds managers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::error::{ClientWriteError, RaftError};
+use skep_model::*;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::dispatcher::Dispatcher;
+use crate::raft::group::Group;
+use crate::raft::propose::{LAST_MANAGER, LOSS_OF_QUORUM, Proposer};
+use crate::raft::pulse::Pulses;
+use crate::raft::types::Member;
+
+/// How long a change may take to commit.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The texts are Swarm's where Swarm has one.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberError {
+    #[error("node {0} is not a manager of this swarm")]
+    NotManager(String),
+    #[error("{}", LOSS_OF_QUORUM)]
+    LossOfQuorum,
+    #[error("{}", LAST_MANAGER)]
+    LastManager,
+    #[error("could not connect to prospective new cluster member using its advertised address: {address}")]
+    NotInReach { address: String },
+    #[error(
+        "the new manager did not catch up with the swarm's data ({mib} MiB) in {seconds} s: its link or its disk is too slow"
+    )]
+    TooSlow { mib: u64, seconds: u64 },
+    #[error("this manager does not lead")]
+    NotLeading,
+    /// The change may still take effect.
+    #[error("the change of the Raft membership failed: {0}")]
+    Change(String),
+    #[error("the Raft core does not run")]
+    Stopped,
+}
+
+impl MemberError {
+    /// Whether the request may work when it is repeated, here or at the next leader.
+    pub fn is_passing(&self) -> bool {
+        matches!(
+            self,
+            MemberError::NotLeading | MemberError::Change(_) | MemberError::Stopped
+        )
+    }
+}
+
+/// Changes the members of the Raft group, on the leader.
+pub struct Members {
+    group: Arc<Group>,
+    pulses: Arc<Pulses>,
+    proposer: Arc<Proposer>,
+    dispatcher: Arc<Dispatcher>,
+    /// One change of the Raft membership at a time.
+    changes: Mutex<()>,
+}
+
+impl Members {
+    pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>, dispatcher: Arc<Dispatcher>) -> Members {
+        Members {
+            group: proposer.group().clone(),
+            pulses,
+            proposer,
+            dispatcher,
+            changes: Mutex::default(),
+        }
+    }
+
+    /// Takes the lock `changes`.
+    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
+        self.changes.lock().await
+    }
+
+    pub(super) fn voters(&self) -> BTreeSet<u64> {
+        self.group.membership().voter_ids().collect()
+    }
+
+    pub(super) fn node(&self, node_id: &str) -> Option<Arc<Node>> {
+        self.group.state().borrow().nodes.get(node_id).cloned()
+    }
+
+    /// Commits one change of members. The caller holds the lock `changes`.
+    pub(super) async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MemberError> {
+        let work = self.group.change_members(change);
+        match tokio::time::timeout(CHANGE_TIMEOUT, work).await {
+            Err(_) => Err(MemberError::Change("no quorum confirmed it in time".to_string())),
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                Err(MemberError::NotLeading)
+            }
+            Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
+                Err(MemberError::Change(error.to_string()))
+            }
+            Ok(Err(RaftError::Fatal(_))) => Err(MemberError::Stopped),
+        }
+    }
+
+    pub(super) async fn report(&self, report: ReportNode) -> Result<(), MemberError> {
+        self.propose(Change::ReportNode(report)).await
+    }
+
+    async fn propose(&self, change: Change) -> Result<(), MemberError> {
+        let applied = self.proposer.propose_as_leader(change).await.map(drop);
+        applied.map_err(|error| MemberError::Change(error.to_string()))
+    }
+
+    fn check_leading(&self) -> Result<(), MemberError> {
+        self.group.leads().then_some(()).ok_or(MemberError::NotLeading)
+    }
+
+    /// Asks the other managers now: one of them may have died a moment ago. The caller holds the lock `changes`.
+    async fn check_quorum_without(&self, raft_id: u64) -> Result<(), MemberError> {
+        if self.voters().len() == 1 {
+            return Err(MemberError::LastManager);
+        }
+        let present = self.pulses.present_for(raft_id).await;
+        if self.group.keeps_quorum(raft_id, &present) {
+            return Ok(());
+        }
+        self.check_leading()?;
+        Err(MemberError::LossOfQuorum)
+    }
+
+    /// Takes a member out. Fails if the others would have no quorum. A leader that is to go hands over and returns
+    /// [`MemberError::NotLeading`]. The leader takes itself out only if no manager that stays takes over.
+    pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
+        let _turn = self.turn().await;
+        self.check_leading()?;
+        if !self.voters().contains(&raft_id) {
+            return self.remove_learner(raft_id).await;
+        }
+        self.check_quorum_without(raft_id).await?;
+        if raft_id == self.group.raft_id() {
+            if self.proposer.hand_over().await {
+                return Err(MemberError::NotLeading);
+            }
+            // The attempt took seconds.
+            self.check_quorum_without(raft_id).await?;
+        }
+        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])))
+            .await
+    }
+
+    /// Fails for a voter. The caller holds the lock `changes`.
+    pub(super) async fn remove_learner(&self, raft_id: u64) -> Result<(), MemberError> {
+        if self.group.membership().get_node(&raft_id).is_none() {
+            return Ok(());
+        }
+        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([raft_id])))
+            .await
+    }
+
+    /// A node says that it leaves the swarm. It is down for good, and a manager is no member any more. Fails if the other
+    /// managers would have no quorum.
+    pub async fn leave(&self, node_id: &str) -> Result<(), MemberError> {
+        self.check_leading()?;
+        let Some(node) = self.node(node_id) else {
+            return Ok(());
+        };
+        let mut gives_up_join = false;
+        if node.raft_id != 0 {
+            let _turn = self.turn().await;
+            if self.voters().contains(&node.raft_id) {
+                match self.check_quorum_without(node.raft_id).await {
+                    // The swarm ends with its last manager: there is nobody to tell.
+                    Err(MemberError::LastManager) => return Ok(()),
+                    checked => checked?,
+                }
+            } else {
+                gives_up_join = !node.had_session && !node.has_left;
+            }
+        }
+        self.report_gone(node_id).await?;
+        self.dispatcher.drop_session(node_id);
+        if node.raft_id != 0 {
+            self.remove_member(node.raft_id).await?;
+        }
+        if gives_up_join {
+            self.remove_node(node_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Without a manager address it is a manager that can be removed, and that nobody looks for.
+    async fn report_gone(&self, node_id: &str) -> Result<(), MemberError> {
+        let report = ReportNode {
+            id: node_id.to_string(),
+            state: Some(NodeState::Down as i32),
+            message: Some("the node left the swarm".to_string()),
+            manager_address: Some(String::new()),
+            leaves: true,
+            ..Default::default()
+        };
+        self.report(report).await
+    }
+
+    /// Removes the record of a node that never took part. The node's next join has a new id.
+    pub(super) async fn forget(&self, node_id: &str) -> Result<(), MemberError> {
+        self.report_gone(node_id).await?;
+        self.remove_node(node_id).await
+    }
+
+    /// An awaited node stays: its host may try again, and tasks wait for the volumes there.
+    async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
+        if self.node(node_id).is_some_and(|node| node.awaited_as.is_some()) {
+            return Ok(());
+        }
+        let remove = RemoveNode {
+            id: node_id.to_string(),
+            force: true,
+        };
+        self.propose(Change::RemoveNode(remove)).await
+    }
+
+    /// Takes a manager that is to be a worker out of the Raft group, and then tells the node.
+    pub(super) async fn demote(&self, node: &Node) -> Result<(), MemberError> {
+        self.remove_member(node.raft_id).await?;
+        // A leader that took itself out leaves the rest to the next leader.
+        self.check_leading()?;
+        tracing::info!(node_id = node.id, "demoted");
+        let report = ReportNode {
+            id: node.id.clone(),
+            demoted: true,
+            ..Default::default()
+        };
+        self.report(report).await
+    }
+
+    /// Finishes a change of voters that was cut short between its two steps.
+    pub(super) async fn finish_change(&self) -> Result<(), MemberError> {
+        let _turn = self.turn().await;
+        match self.group.membership().get_joint_config().as_slice() {
+            [_, goal] => self.change(ChangeMembers::ReplaceAllVoters(goal.clone())).await,
+            _ => Ok(()),
+        }
+    }
+}

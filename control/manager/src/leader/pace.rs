@@ -1,0 +1,32 @@
+//! Limits how often the leader's loops write to the Raft log, so that they handle changes in batches. Each entry costs every manager two
+//! fsyncs and a copy of the changed parts of the state, so a large swarm gathers for longer.
+
+use std::time::Duration;
+
+use skep_orchestrator::state::ClusterState;
+use tokio::time::{Instant, sleep_until};
+
+/// The period in a small swarm.
+pub(super) const SHORTEST: Duration = Duration::from_millis(10);
+const OF_NODE: Duration = Duration::from_micros(50);
+const LONGEST: Duration = Duration::from_millis(100);
+
+/// The least time between two rounds of a loop in this swarm.
+pub(super) fn period(state: &ClusterState) -> Duration {
+    let nodes = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
+    (OF_NODE * nodes).clamp(SHORTEST, LONGEST)
+}
+
+/// Remembers when a loop began its last round.
+#[derive(Default)]
+pub(super) struct Pace(Option<Instant>);
+
+impl Pace {
+    /// Returns at once after a rest, and never sooner than `period` after the previous call returned.
+    pub(super) async fn wait(&mut self, period: Duration) {
+        if let Some(last) = self.0.filter(|last| last.elapsed() < period) {
+            sleep_until(last + period).await;
+        }
+        self.0 = Some(Instant::now());
+    }
+}

@@ -1,0 +1,99 @@
+//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows down if the planners keep
+//! producing steps ("the planners find no end"), and retries failed writes. The planners are in `swarm/src/core/plan/`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::failures::FailureMemory;
+use skep_orchestrator::plan::{Rest, plan};
+
+use super::log::Log;
+use super::pace::{self, Pace};
+use crate::raft::propose::ControlError;
+
+/// Rounds in a row that are planned at full speed. More means that apply skips what is planned: that must not fill the log.
+const FULL_SPEED: u64 = 64;
+/// Each log entry that is not the planner's own explains this many rounds. In a busy swarm, the planners always have new work.
+const ROUNDS_OF_ENTRY: u64 = 4;
+/// After a proposal that failed, and between rounds beyond [`FULL_SPEED`].
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Runs while this manager leads.
+pub async fn plan_and_propose(log: Arc<impl Log>) {
+    let mut state = log.state();
+    let mut failures = FailureMemory::default();
+    let mut rest = Rest::default();
+    let mut rounds: u64 = 0;
+    let mut pace = Pace::default();
+    loop {
+        let current = state.borrow_and_update().clone();
+        let period = pace::period(&current);
+        let time = log.now();
+        failures.observe(&current, time);
+        rest.prepare(&current);
+        let plan = plan(
+            &current,
+            time,
+            &mut || object_id(rand::random()),
+            &failures,
+            &rest,
+        );
+        let changes = plan.changes();
+        if !changes.is_empty() {
+            tracing::debug!(changes = changes.len(), "planned");
+            rounds += 1;
+            if rounds > FULL_SPEED {
+                tracing::warn!(rounds, "the planners find no end");
+                tokio::time::sleep(RETRY).await;
+            }
+            let (before, own) = (current.index, changes.len() as u64);
+            match commit(&*log, changes).await {
+                Ok(()) => rest.begin(current, &plan),
+                Err(error) => {
+                    tracing::warn!(error = %chain(&error), "cannot commit what was planned");
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+            // A small swarm plans the next step at once.
+            if period > pace::SHORTEST {
+                pace.wait(period).await;
+            }
+            let of_others = state.borrow().index.saturating_sub(before + own);
+            rounds = rounds.saturating_sub(of_others * ROUNDS_OF_ENTRY);
+            continue;
+        }
+        rounds = 0;
+        rest.begin(current, &plan);
+        tokio::select! {
+            changed = state.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                pace.wait(period).await;
+            }
+            () = sleep_until(log.now(), plan.wake_at) => {}
+        }
+    }
+}
+
+/// Waits until the changes are applied, so that the next round plans from a state that holds them.
+async fn commit(log: &impl Log, changes: Vec<Change>) -> Result<(), ControlError> {
+    for change in changes {
+        log.propose(change).await?;
+    }
+    Ok(())
+}
+
+async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
+    match wake_at {
+        Some(at) => {
+            let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
+            // Not in a tight loop, should the planner name a time that does nothing.
+            tokio::time::sleep(Duration::from_nanos(nanos).max(pace::SHORTEST)).await;
+        }
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,36 @@
+//! Records which nodes are cut off from most other nodes, so that they get no new tasks. `swarm/src/core/reach.rs` has the rule.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::*;
+use skep_orchestrator::network::reach;
+
+use super::dispatcher::Dispatcher;
+use super::log::Log;
+
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Runs while this manager leads.
+pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let state = log.state().borrow().clone();
+        for (id, is_cut_off) in reach::news(&state, &dispatcher.reach()) {
+            let change = Change::ReportNode(ReportNode {
+                id: id.clone(),
+                is_cut_off: Some(is_cut_off),
+                ..Default::default()
+            });
+            tracing::info!(
+                node_id = id,
+                is_cut_off,
+                "overlay networks between a node and most others"
+            );
+            if let Err(error) = log.propose(change).await {
+                tracing::warn!(node_id = id, error = %chain(&error), "cannot record whether a node is cut off");
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Brings the Raft membership in line with the swarm's state. Finishes interrupted changes, removes managers that were demoted or have
+//! left, and undoes abandoned joins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::*;
+use skep_orchestrator::state::ClusterState;
+
+use super::joins::Joins;
+use super::members::{MemberError, Members};
+use crate::raft::group::Group;
+
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Runs while this manager leads.
+pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        warn(members.finish_change().await);
+        // The members first: a state that is read later knows the nodes of all of them.
+        let listed = group.membership().nodes().map(|(id, _)| *id).collect();
+        let state = group.state().borrow().clone();
+        if state.cluster.is_some() {
+            remove_unwanted(&members, &state, listed).await;
+            warn(joins.undo_abandoned().await);
+        }
+    }
+}
+
+/// Takes out the members that were demoted, have left or have no node. A refusal for one member does not hold up the
+/// others: the removal of a dead manager may be what the quorum needs.
+async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u64>) {
+    let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
+    for node in managers().filter(|node| node.spec.role() == Role::Worker) {
+        warn(members.demote(node).await);
+    }
+    for raft_id in listed {
+        if !managers().any(|node| node.raft_id == raft_id && !node.has_left) {
+            tracing::info!(raft_id, "taking a member out whose node is gone");
+            warn(members.remove_member(raft_id).await);
+        }
+    }
+}
+
+fn warn(repaired: Result<(), MemberError>) {
+    match repaired {
+        Ok(()) | Err(MemberError::NotLeading) => {}
+        Err(error) => tracing::warn!(error = %chain(&error), "cannot repair the Raft membership"),
+    }
+}

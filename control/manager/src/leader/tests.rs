@@ -1,0 +1,277 @@
+//! Runs the leader's loops with a paused clock, a scripted Raft log and scripted nodes.
+
+mod assignments;
+mod heartbeats;
+mod keys;
+mod planning;
+mod reporting;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use prost::Message;
+use skep_model::*;
+use skep_orchestrator::level;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+use super::dispatcher::{self, Dispatcher, News, Opened};
+use super::log::Log;
+use crate::clock::{Clock, SwarmClock};
+use crate::raft::propose::ControlError;
+use crate::rpc::hello::Hello;
+use crate::rpc::wire::{Beat, ManagerToNode, ManagerWord, NodeWord};
+
+/// The swarm's time when a test begins.
+const EPOCH: Timestamp = 1_700_000_000 * SECOND;
+
+/// The scripted log's answer to a proposal.
+enum Answer {
+    Fails(ControlError),
+    /// The proposal is committed, but changes nothing.
+    Ignored,
+    /// The proposal is applied after this many seconds.
+    Late(u64),
+}
+
+/// A Raft log of one manager. A proposal without a scripted answer is applied at once.
+struct Script {
+    state: watch::Sender<Arc<ClusterState>>,
+    answers: Mutex<VecDeque<Answer>>,
+    proposed: Mutex<Vec<Change>>,
+    began: Instant,
+}
+
+impl Log for Script {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.state.subscribe()
+    }
+
+    fn now(&self) -> Timestamp {
+        EPOCH + self.began.elapsed().as_nanos() as Timestamp
+    }
+
+    async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
+        self.proposed.lock().push(change.clone());
+        let answer = self.answers.lock().pop_front();
+        match answer {
+            Some(Answer::Fails(error)) => return Err(error),
+            Some(Answer::Ignored) => return Ok(Applied::default()),
+            Some(Answer::Late(seconds)) => pass(seconds).await,
+            None => {}
+        }
+        self.apply(change)
+    }
+}
+
+impl Script {
+    fn apply(&self, change: Change) -> Result<Applied, ControlError> {
+        let command = Command {
+            now: self.now(),
+            change: Some(change),
+            ticket: None,
+        };
+        let mut applied = Applied::default();
+        self.edit(|state| {
+            let index = state.index;
+            applied = state.apply(index, &command);
+        });
+        match applied.refused.take() {
+            Some(refused) => Err(ControlError::Refused(refused)),
+            None => Ok(applied),
+        }
+    }
+
+    /// Changes the state as the next entry of the log would.
+    fn edit(&self, change: impl FnOnce(&mut ClusterState)) {
+        self.state.send_modify(|state| {
+            let state = Arc::make_mut(state);
+            state.index += 1;
+            change(state);
+        });
+    }
+
+    fn edit_cluster(&self, change: impl FnOnce(&mut Cluster)) {
+        self.edit(|state| change(Arc::make_mut(state.cluster.as_mut().unwrap())));
+    }
+
+    fn edit_node(&self, node_id: &str, change: impl FnOnce(&mut Node)) {
+        self.edit(|state| change(Arc::make_mut(state.nodes.get_mut(node_id).unwrap())));
+    }
+
+    fn current(&self) -> Arc<ClusterState> {
+        self.state.borrow().clone()
+    }
+
+    fn cluster(&self) -> Arc<Cluster> {
+        self.current().cluster.clone().unwrap()
+    }
+
+    fn node(&self, node_id: &str) -> Arc<Node> {
+        self.current().nodes[node_id].clone()
+    }
+
+    fn proposals(&self) -> usize {
+        self.proposed.lock().len()
+    }
+
+    fn fail(&self, times: usize) {
+        let failures = (0..times).map(|_| Answer::Fails(ControlError::NoLeader));
+        self.answers.lock().extend(failures);
+    }
+
+    fn create_service(&self) {
+        let mut spec = ServiceSpec {
+            name: "web".to_string(),
+            mode: Some(ServiceMode::Replicated(ReplicatedMode { replicas: Some(1) })),
+            ..Default::default()
+        };
+        spec.task.container.image = "busybox:latest".to_string();
+        spec.task.container.stop_grace_period = Some(120 * SECOND);
+        let id = "web".to_string();
+        self.apply(Change::CreateService(CreateService { id, spec }))
+            .unwrap();
+    }
+}
+
+/// A manager in its term. Each test starts the loops that it needs.
+struct Leader {
+    log: Arc<Script>,
+    dispatcher: Arc<Dispatcher>,
+    news: Arc<tokio::sync::Mutex<mpsc::Receiver<News>>>,
+}
+
+impl Leader {
+    /// All nodes are ready, and have had a session before.
+    fn of(node_ids: &[&str]) -> Leader {
+        let nodes = (1..).zip(node_ids).map(|(index, id)| {
+            let node = Node {
+                id: id.to_string(),
+                index,
+                state: NodeState::Ready as i32,
+                had_session: true,
+                newest_level: level::NEWEST,
+                ..Default::default()
+            };
+            (node.id.clone(), Arc::new(node))
+        });
+        let cluster = Cluster {
+            level: level::NEWEST,
+            ..Default::default()
+        };
+        let state = ClusterState {
+            index: 1,
+            cluster: Some(Arc::new(cluster)),
+            nodes: nodes.collect(),
+            ..Default::default()
+        };
+        let log = Script {
+            state: watch::Sender::new(Arc::new(state)),
+            answers: Mutex::default(),
+            proposed: Mutex::default(),
+            began: Instant::now(),
+        };
+        let (sender, mut news) = mpsc::channel(64);
+        let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
+        dispatcher.begin(&mut news);
+        Leader {
+            log: Arc::new(log),
+            dispatcher: Arc::new(dispatcher),
+            news: Arc::new(tokio::sync::Mutex::new(news)),
+        }
+    }
+
+    fn dispatch(&self) {
+        tokio::spawn(dispatcher::feed::dispatch(
+            self.dispatcher.clone(),
+            self.log.state(),
+        ));
+    }
+
+    fn open(&self, node_id: &'static str) -> Session {
+        self.open_with(node_id, hello(""))
+    }
+
+    fn open_with(&self, node_id: &'static str, hello: Hello) -> Session {
+        let opened = self.dispatcher.open(node_id, None, hello);
+        Session {
+            dispatcher: self.dispatcher.clone(),
+            node_id,
+            opened: opened.unwrap().unwrap(),
+            items: Items::default(),
+            at: 0,
+        }
+    }
+}
+
+/// A node's side of its session.
+struct Session {
+    dispatcher: Arc<Dispatcher>,
+    node_id: &'static str,
+    opened: Opened,
+    items: Items,
+    /// The index of the last assignments that were read.
+    at: u64,
+}
+
+impl Session {
+    fn say(&self, word: NodeWord) {
+        let heard = self.dispatcher.hear(self.node_id, self.opened.id, word);
+        heard.now_or_never().expect("the queue has room");
+    }
+
+    fn beat(&self, ahead: Nanos) {
+        self.say(NodeWord::Heartbeat(Beat {
+            now: Clock::default().now() + ahead,
+        }));
+    }
+
+    /// Takes all waiting words, and applies the assignments among them. Checks that the assignments have no gap.
+    async fn read(&mut self) -> Vec<ManagerWord> {
+        settle().await;
+        let sent = std::iter::from_fn(|| self.opened.words.try_recv().ok());
+        let sent = sent.map(|word| ManagerToNode { word: Some(word) }.encode_to_vec());
+        let words: Vec<_> = sent
+            .map(|bytes| ManagerToNode::decode(&bytes[..]).unwrap().word.unwrap())
+            .collect();
+        for word in &words {
+            if let ManagerWord::Assignments(assignments) = word {
+                assert_eq!(assignments.applies_to, self.at);
+                assert_eq!(assignments.kind() == AssignmentsKind::Complete, self.at == 0);
+                self.items.apply(&assignments.changes);
+                self.at = assignments.results_in;
+            }
+        }
+        words
+    }
+
+    async fn acknowledge(&mut self) {
+        self.read().await;
+        self.say(NodeWord::Applied(self.at));
+    }
+
+    fn has_ended(&self) -> bool {
+        self.opened.ended.is_cancelled()
+    }
+}
+
+fn hello(message: &str) -> Hello {
+    Hello {
+        message: message.to_string(),
+        newest_level: level::NEWEST,
+        ..Default::default()
+    }
+}
+
+/// Lets the loops do what is due at once. Longer than their pauses for gathering, shorter than their pauses after an error.
+async fn settle() {
+    sleep(Duration::from_millis(75)).await;
+}
+
+async fn pass(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}

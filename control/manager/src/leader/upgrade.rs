@@ -1,0 +1,32 @@
+//! Finishes an upgrade of Skep automatically by raising the swarm's level (the version of its rules). This happens once all nodes have
+//! supported the next level for a while. `swarm/src/core/level.rs` sets how long. `skep upgrade finish` raises the level sooner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::*;
+use skep_orchestrator::level;
+
+use super::log::Log;
+
+/// Clocks may be set, so the time is looked at anew.
+const LOOK: Duration = Duration::from_secs(600);
+
+/// Runs while this manager leads.
+pub async fn finish(log: Arc<impl Log>) {
+    loop {
+        let state = log.state().borrow().clone();
+        if level::due(&state).is_some_and(|due| due <= log.now()) {
+            let level = level::common(&state);
+            match log.propose(Change::RaiseLevel(RaiseLevel { level })).await {
+                Ok(_) => tracing::info!(
+                    level,
+                    "every node has known this level for a week: it is the swarm's now"
+                ),
+                Err(error) => tracing::warn!(error = %chain(&error), "take the next level"),
+            }
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}

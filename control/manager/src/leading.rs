@@ -1,0 +1,57 @@
+//! Runs the leader's jobs other than planning: ordering certificates, sending alerts, starting backups and planning copies of volumes.
+//! These jobs store their decisions with `propose_as_leader`, because a job learns only some time later that another manager leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::{Leader, Manager};
+
+/// Until it is tried again to learn what the leader before this one did.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Does `work` whenever this node's manager leads, until another one does. Runs for ever.
+pub async fn leading<W: Future<Output = ()>>(
+    node_id: &str,
+    mut manager: watch::Receiver<Option<Arc<Manager>>>,
+    work: impl Fn(Arc<Manager>) -> W,
+) {
+    loop {
+        let own = manager.borrow_and_update().clone();
+        let leading = async {
+            match own {
+                Some(own) => lead(node_id, own, &work).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = leading => {}
+            changed = manager.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Ends with the manager.
+async fn lead<W: Future<Output = ()>>(
+    node_id: &str,
+    manager: Arc<Manager>,
+    work: &impl Fn(Arc<Manager>) -> W,
+) {
+    let mut leader = manager.leader();
+    let leads = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.node_id == node_id);
+    while leader.wait_for(leads).await.is_ok() {
+        // What the leader before this one began has to be known first.
+        if manager.barrier().await.is_err() {
+            sleep(PAUSE).await;
+            continue;
+        }
+        let mut lost = leader.clone();
+        tokio::select! {
+            () = work(manager.clone()) => return,
+            // An error is the manager's end, which the next wait sees.
+            _ = lost.wait_for(|leader| !leads(leader)) => {}
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! A manager: Raft, the leader's loops, RPC between nodes, and the certificate authority. The state machine that Raft drives is in
+//! [`skep_orchestrator`].
+//!
+//! Other crates use only the names that this file exports. The modules, from the lowest layer to the highest:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `clock`, `ca` | the time; certificates, join tokens and the unlock key |
+//! | `rpc` | messages and connections between nodes, and the client side of each call |
+//! | `raft` | the replicated log |
+//! | `leader` | the loops that run on the leader |
+//! | `server` | the managers' port: authorizes each call, and passes it to `raft` or `leader` |
+//! | `manager` | the interface of a running manager, for the API and the node |
+//! | `run` | starts a manager: init, join, promote and restore |
+
+mod ca;
+mod clock;
+#[cfg(test)]
+mod fuzz;
+mod leader;
+pub mod leading;
+mod manager;
+mod node_requests;
+mod raft;
+mod rpc;
+mod run;
+mod server;
+
+// The time, and who a node is.
+pub use ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
+pub use ca::{Identity, InvalidKey, UnlockKey};
+pub use clock::Clock;
+
+// A node's calls to the managers.
+pub use rpc::channel::Credentials;
+pub use rpc::client::greet::{GreetError, greet};
+pub use rpc::client::{
+    ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, session,
+};
+pub use rpc::hello::{Hello, Reach};
+pub use rpc::wire::{LogOrder, LogPiece, VisitOrder};
+
+// Connections between two nodes, for the transfer of volumes.
+pub use rpc::line::Line;
+pub use rpc::peer::{accept_peer, connect_peer};
+
+// A running manager.
+pub use manager::{Manage, Manager};
+pub use node_requests::{LogError, NodeLog};
+pub use raft::group::{Leader, LogFigures};
+pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
+pub use raft::witness::{Sight, Witness, observe};
+
+// Making and joining a swarm, and starting its manager.
+pub use run::alone::force_new_cluster;
+pub use run::error::{JoinError, RunError, WAY_BACK};
+pub use run::files::Facts;
+pub use run::init::{InitParams, init, new_keys};
+pub use run::join::{JoinParams, join};
+pub use run::promote::{demote, enter, promote};
+pub use run::restore::restore;
+pub use run::start::RunningManager;
+pub use run::step::Step;
+
+/// What a node stores of its swarm.
+pub mod state_dir {
+    pub use crate::run::files::{check_format, store_facts};
+    pub use crate::run::kept::{kept, take_back};
+    pub use crate::run::lock::relock;
+    pub use crate::run::whole::{MARK, begin, clear, finish, stored, unfinished};
+}
+
+// Keys and tokens, which the API creates.
+pub use ca::{AuthorityError, invitation, token, web};

@@ -1,0 +1,149 @@
+//! Asks a node, through the leader, to send a log or open a connection to this manager. Contains log errors such as "node ... is not
+//! available". The node's response arrives in `server/{logs,visits}.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::raft::group::Group;
+use crate::raft::propose::{ControlError, Proposer, REQUEST_TIMEOUT, RETRY};
+use crate::raft::types::Member;
+use crate::rpc::channel::within;
+use crate::rpc::inbox::Inbox;
+use crate::rpc::line::Line;
+use crate::rpc::wire::{LogOrder, OrderLog, OrderVisit, Ordered, VisitOrder};
+
+/// How long the leader may take to give a node an order.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a log is not whole. The texts are those of swarmkit manager/logbroker.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    #[error("node {0} is not available")]
+    NodeAway(String),
+    #[error("node {0} disconnected unexpectedly")]
+    Broken(String),
+    /// The node could not read it.
+    #[error("{0}")]
+    Unreadable(String),
+    #[error(
+        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
+    )]
+    NoLeader,
+}
+
+/// A log that a node sends, in pieces.
+pub type NodeLog = mpsc::Receiver<Result<Vec<u8>, LogError>>;
+
+/// What this manager has ordered from nodes.
+pub struct Orders {
+    group: Arc<Group>,
+    proposer: Arc<Proposer>,
+    pub logs: Arc<Inbox<NodeLog>>,
+    pub visits: Arc<Inbox<Line>>,
+}
+
+impl Orders {
+    pub fn new(proposer: Arc<Proposer>) -> Orders {
+        Orders {
+            group: proposer.group().clone(),
+            proposer,
+            logs: Arc::default(),
+            visits: Arc::default(),
+        }
+    }
+
+    /// See [`crate::manager::Manage::node_log`].
+    pub async fn node_log(
+        &self,
+        node_id: &str,
+        container_id: &str,
+        query: &str,
+    ) -> Result<NodeLog, LogError> {
+        let place = self.logs.wait_for(node_id);
+        let request = OrderLog {
+            node_id: node_id.to_string(),
+            order: LogOrder {
+                id: place.id().to_string(),
+                container_id: container_id.to_string(),
+                query: query.to_string(),
+                address: self.own_address(),
+                manager_id: self.group.node_id().to_string(),
+            },
+        };
+        let told = self.tell_node(|leader| {
+            let (client, request) = (self.group.peers().logs(&leader), request.clone());
+            async move { client?.order(within(request, ORDER_TIMEOUT)).await }
+        });
+        let away = || LogError::NodeAway(node_id.to_string());
+        if !told.await.map_err(|_| LogError::NoLeader)? {
+            return Err(away());
+        }
+        place.begun().await.ok_or_else(away)
+    }
+
+    /// See [`crate::manager::Manage::visit`].
+    pub async fn visit(
+        &self,
+        node_id: &str,
+        container_id: &str,
+        uid: Option<u32>,
+    ) -> Result<Option<Line>, ControlError> {
+        let order = VisitOrder {
+            container_id: container_id.to_string(),
+            uid,
+            ..VisitOrder::default()
+        };
+        self.open(node_id, order).await
+    }
+
+    /// Has a node open a connection to this manager. `order` says what for. `None`: the node is not available.
+    pub async fn open(&self, node_id: &str, order: VisitOrder) -> Result<Option<Line>, ControlError> {
+        let place = self.visits.wait_for(node_id);
+        let request = OrderVisit {
+            node_id: node_id.to_string(),
+            order: VisitOrder {
+                id: place.id().to_string(),
+                address: self.own_address(),
+                manager_id: self.group.node_id().to_string(),
+                ..order
+            },
+        };
+        let told = self.tell_node(|leader| {
+            let (client, request) = (self.group.peers().visits(&leader), request.clone());
+            async move { client?.order(within(request, ORDER_TIMEOUT)).await }
+        });
+        match told.await? {
+            true => Ok(place.begun().await),
+            false => Ok(None),
+        }
+    }
+
+    /// Has the leader give a node an order, by `call`. False: the node does not hear it.
+    async fn tell_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
+    where
+        F: Future<Output = Result<tonic::Response<Ordered>, tonic::Status>> + Send,
+    {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let leader = self.proposer.wait_leader(deadline).await?;
+            match tokio::time::timeout(ORDER_TIMEOUT, call(leader.member())).await {
+                Ok(Ok(reply)) if reply.get_ref().leads => return Ok(reply.get_ref().told),
+                Ok(Ok(_)) | Ok(Err(_)) | Err(_) => {}
+            }
+            if Instant::now() > deadline {
+                return Err(ControlError::NoLeader);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// `host:port` of this manager, as nodes reach it.
+    fn own_address(&self) -> String {
+        let state = self.group.state().borrow().clone();
+        let own = state.nodes.get(self.group.node_id());
+        own.map(|node| node.manager_address.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,56 @@
+//! Hashes this manager's state when `machine.rs` says that a hash is due. `leader/audit.rs` compares the hashes. A manager stops if
+//! most other managers have a different state: "The state of this manager at entry ... differs from that of most managers".
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest as sha};
+use skep_common::chain;
+use skep_orchestrator::snapshot::encode;
+
+use super::group::Group;
+use crate::rpc::channel::timely;
+use crate::rpc::wire::{AuditRequest, StateHash};
+
+const TELL: Duration = Duration::from_secs(5);
+
+/// Hashes the states that are due. Where one takes longer than the next is away, some are left out.
+pub async fn hash(group: Arc<Group>) {
+    let mut due = group.history().due.clone();
+    while due.changed().await.is_ok() {
+        let state = due.borrow_and_update().clone();
+        let index = state.index;
+        let hashed = tokio::task::spawn_blocking(move || sha(&SHA256, &encode(&state)).as_ref().to_vec());
+        match hashed.await {
+            Ok(hash) => group.history().hashes.keep(index, hash),
+            Err(error) => tracing::error!(error = %chain(&error), "hash the state"),
+        }
+    }
+}
+
+/// Tells the leader the hashes of this member. If the others have another state, this member stops.
+pub async fn tell(group: Arc<Group>) {
+    loop {
+        tokio::time::sleep(TELL).await;
+        let hashes = group.history().hashes.all();
+        if group.leads() || hashes.is_empty() {
+            continue;
+        }
+        if let Some(index) = ask_leader(&group, hashes).await {
+            group.halt(format!(
+                "The state of this manager at entry {index} of the swarm's log differs from that of most managers, though all have \
+                 applied the same entries. It takes no part any more. For a fresh copy, demote this node and promote it again; if \
+                 that happens without a damaged disk or memory, it is a fault of Skep."
+            )).await;
+            return;
+        }
+    }
+}
+
+/// The entry at which this member's state is not that of the others. `None` as well while the leader does not answer.
+async fn ask_leader(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
+    let leader = group.leader().borrow().clone()?;
+    let mut client = group.peers().control(&leader.member()).ok()?;
+    let reply = timely(TELL, AuditRequest { hashes }, |request| client.audit(request));
+    reply.await.ok()?.differs_at
+}

@@ -1,0 +1,79 @@
+//! Defines how several commands share one log entry. `batcher.rs` decides which commands do.
+//!
+//! The commands of an entry are applied in order, and each is accepted or refused alone. They all have the entry's index, which is
+//! also the version of the objects that they change. That is safe, because nobody sees the state between two commands of an entry: a
+//! command can name only a version from an earlier entry, and is refused if a command before it has changed the object.
+
+use prost::{DecodeError, Message};
+use skep_model::Command;
+
+use super::types::Proposal;
+
+#[derive(Clone, PartialEq, Message)]
+struct Batch {
+    /// Encoded commands. [`Command`] never uses this tag.
+    #[prost(bytes = "vec", repeated, tag = "1000")]
+    commands: Vec<Vec<u8>>,
+}
+
+/// Makes one entry's content of encoded commands. A single command is stored as it is.
+pub fn pack(commands: Vec<Vec<u8>>) -> Proposal {
+    match <[Vec<u8>; 1]>::try_from(commands) {
+        Ok([single]) => Proposal(single),
+        Err(commands) => Proposal(Batch { commands }.encode_to_vec()),
+    }
+}
+
+/// The commands of an entry: at least one. A command of a later version of Skep has no `change`.
+pub fn unpack(proposal: &Proposal) -> Result<Vec<Command>, DecodeError> {
+    let single = Command::decode(proposal.0.as_slice())?;
+    let commands = match single.change {
+        Some(_) => Vec::new(),
+        None => Batch::decode(proposal.0.as_slice())?.commands,
+    };
+    if commands.is_empty() {
+        return Ok(vec![single]);
+    }
+    commands
+        .iter()
+        .map(|bytes| Command::decode(bytes.as_slice()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{Change, CreateNetwork};
+
+    use super::*;
+
+    fn command(now: i64) -> Command {
+        Command {
+            now,
+            change: Some(Change::CreateNetwork(CreateNetwork::default())),
+            ticket: None,
+        }
+    }
+
+    /// These bytes are stored, and may never change.
+    #[test]
+    fn golden_bytes_of_a_batch() {
+        assert_eq!(
+            pack(vec![vec![7], vec![8, 9]]).0,
+            [0xc2, 0x3e, 1, 7, 0xc2, 0x3e, 2, 8, 9]
+        );
+        assert_eq!(pack(vec![vec![7]]).0, [7]);
+    }
+
+    #[test]
+    fn commands_come_back_in_order_and_a_batch_is_no_command() {
+        let commands = [command(1), command(2)];
+        let batch = pack(commands.iter().map(Message::encode_to_vec).collect());
+        assert_eq!(unpack(&batch).unwrap(), commands);
+        assert_eq!(Command::decode(batch.0.as_slice()).unwrap(), Command::default());
+        assert_eq!(
+            unpack(&Proposal(command(3).encode_to_vec())).unwrap(),
+            [command(3)]
+        );
+        assert_eq!(unpack(&Proposal(Vec::new())).unwrap(), [Command::default()]);
+    }
+}

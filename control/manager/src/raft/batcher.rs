@@ -1,0 +1,259 @@
+//! Lets the commands that wait on the leader share one log entry, and so one commit to each disk. openraft waits for the disk after
+//! every entry, so without this file each command would cost its own fsyncs. `batch.rs` defines the entry.
+//!
+//! One entry is under way at a time. A command never waits for company: if no entry is under way, the command is written at once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use openraft::error::RaftError;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::batch::pack;
+use super::types::*;
+
+/// The most commands in one entry.
+const COMMANDS: usize = 256;
+/// The most bytes in one entry, unless a single command is larger.
+const BYTES: usize = 256 << 10;
+
+/// Why a command has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unanswered {
+    /// This manager does not lead. The command is not applied.
+    NotLeader,
+    /// The Raft core has stopped. The command may be applied.
+    Stopped,
+}
+
+/// What the batcher needs of the Raft core.
+#[async_trait::async_trait]
+pub trait Core: Send + Sync + 'static {
+    /// Commits and applies one entry.
+    async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered>;
+    fn term(&self) -> u64;
+    /// Waits until this manager does not lead in `term`.
+    async fn lead_ends(&self, term: u64);
+}
+
+#[async_trait::async_trait]
+impl Core for Raft {
+    async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered> {
+        match self.client_write(proposal).await {
+            Ok(response) => Ok(response.data),
+            Err(RaftError::APIError(_)) => Err(Unanswered::NotLeader),
+            Err(RaftError::Fatal(_)) => Err(Unanswered::Stopped),
+        }
+    }
+
+    fn term(&self) -> u64 {
+        self.metrics().borrow().current_term
+    }
+
+    async fn lead_ends(&self, term: u64) {
+        let mut metrics = self.metrics();
+        let ended = metrics.wait_for(|metrics| metrics.current_term != term || !metrics.state.is_leader());
+        // A closed channel means that the core has stopped, which ends the lead too.
+        drop(ended.await);
+    }
+}
+
+/// The encoded answer of `apply` to one command.
+type Outcome = Result<Vec<u8>, Unanswered>;
+
+struct Waiter {
+    command: Vec<u8>,
+    answer: oneshot::Sender<Outcome>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Grows only if all its callers still wait, so the callers bound its length.
+    waiting: VecDeque<Waiter>,
+    /// Whether a task is writing the commands of this queue.
+    is_served: bool,
+}
+
+pub struct Batcher<C> {
+    core: C,
+    queue: Mutex<Queue>,
+}
+
+impl<C: Core> Batcher<C> {
+    pub fn new(core: C) -> Arc<Batcher<C>> {
+        Arc::new(Batcher {
+            core,
+            queue: Mutex::default(),
+        })
+    }
+
+    /// Commits an encoded command, in one entry with the other commands that wait. If this future is dropped while the command
+    /// still waits for its turn, the command is not written.
+    pub async fn write(self: &Arc<Self>, command: Vec<u8>) -> Outcome {
+        let (answer, answered) = oneshot::channel();
+        let is_served = {
+            let mut queue = self.queue.lock();
+            if queue.waiting.len() == queue.waiting.capacity() {
+                queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+            }
+            queue.waiting.push_back(Waiter { command, answer });
+            std::mem::replace(&mut queue.is_served, true)
+        };
+        if !is_served {
+            tokio::spawn(self.clone().serve());
+        }
+        answered.await.unwrap_or(Err(Unanswered::Stopped))
+    }
+
+    async fn serve(self: Arc<Self>) {
+        while let Some(batch) = self.next_batch() {
+            let term = self.core.term();
+            let written = tokio::spawn(self.clone().commit(batch));
+            // openraft may never answer for an entry of a former leader. Such an entry must not hold up the commands after it.
+            tokio::select! {
+                _ = written => {}
+                () = self.core.lead_ends(term) => {}
+            }
+        }
+    }
+
+    /// `None` if no command waits. The queue is then no longer served.
+    fn next_batch(&self) -> Option<Vec<Waiter>> {
+        let mut queue = self.queue.lock();
+        queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+        let mut bytes = 0;
+        let fitting = queue.waiting.iter().take(COMMANDS).take_while(|waiter| {
+            bytes += waiter.command.len();
+            bytes <= BYTES
+        });
+        let count = fitting.count().max(1).min(queue.waiting.len());
+        queue.is_served = count > 0;
+        (count > 0).then(|| queue.waiting.drain(..count).collect())
+    }
+
+    async fn commit(self: Arc<Self>, batch: Vec<Waiter>) {
+        let parts = batch.into_iter().map(|waiter| (waiter.command, waiter.answer));
+        let (commands, senders): (Vec<_>, Vec<_>) = parts.unzip();
+        let outcomes: Vec<Outcome> = match self.core.commit(pack(commands)).await {
+            Ok(answer) => answer.0.into_iter().map(Ok).collect(),
+            Err(reason) => vec![Err(reason); senders.len()],
+        };
+        for (sender, outcome) in senders.into_iter().zip(outcomes) {
+            if sender.send(outcome).is_err() {
+                tracing::debug!("nobody waits for the answer to a command");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use prost::Message;
+    use skep_model::{Change, Command, CreateNetwork};
+    use tokio::sync::watch;
+    use tokio::task::JoinHandle;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::raft::batch::unpack;
+
+    const COMMIT: Duration = Duration::from_millis(10);
+    /// The core never answers for an entry with this command.
+    const HANGS: i64 = 98;
+    /// The core does not lead when it gets an entry with this command.
+    const TOO_LATE: i64 = 99;
+
+    /// Answers each command with its number, which is in the field `now`.
+    #[derive(Default)]
+    struct Scripted {
+        entries: Mutex<Vec<Vec<i64>>>,
+        term: watch::Sender<u64>,
+    }
+
+    #[async_trait::async_trait]
+    impl Core for Scripted {
+        async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered> {
+            let numbers: Vec<i64> = unpack(&proposal)
+                .unwrap()
+                .iter()
+                .map(|command| command.now)
+                .collect();
+            self.entries.lock().push(numbers.clone());
+            if numbers.contains(&HANGS) {
+                std::future::pending::<()>().await;
+            }
+            sleep(COMMIT).await;
+            if numbers.contains(&TOO_LATE) {
+                return Err(Unanswered::NotLeader);
+            }
+            Ok(Answer(numbers.iter().map(|number| vec![*number as u8]).collect()))
+        }
+
+        fn term(&self) -> u64 {
+            *self.term.borrow()
+        }
+
+        async fn lead_ends(&self, term: u64) {
+            self.term.subscribe().wait_for(|now| *now != term).await.unwrap();
+        }
+    }
+
+    /// Returns when the command waits or is under way.
+    async fn write(batcher: &Arc<Batcher<Scripted>>, number: i64, bytes: usize) -> JoinHandle<Outcome> {
+        let command = Command {
+            now: number,
+            change: Some(Change::CreateNetwork(CreateNetwork {
+                id: "n".repeat(bytes),
+                ..Default::default()
+            })),
+            ticket: None,
+        };
+        let batcher = batcher.clone();
+        let writing = tokio::spawn(async move { batcher.write(command.encode_to_vec()).await });
+        sleep(Duration::from_millis(1)).await;
+        writing
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commands_that_wait_share_an_entry_as_far_as_they_fit() {
+        let batcher = Batcher::new(Scripted::default());
+        let mut writes = Vec::new();
+        for (number, bytes) in [(1, 0), (2, 0), (3, 0), (4, 2 * BYTES), (5, 0)] {
+            writes.push((number, write(&batcher, number, bytes).await));
+        }
+        for (number, writing) in writes {
+            assert_eq!(writing.await.unwrap(), Ok(vec![number as u8]));
+        }
+        assert_eq!(write(&batcher, 6, 0).await.await.unwrap(), Ok(vec![6]));
+        let expected = [vec![1], vec![2, 3], vec![4], vec![5], vec![6]];
+        assert_eq!(*batcher.core.entries.lock(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_gives_up_takes_only_its_own_command_along() {
+        let batcher = Batcher::new(Scripted::default());
+        let under_way = write(&batcher, 1, 0).await;
+        let (kept, waiting) = (write(&batcher, 2, 0).await, write(&batcher, 3, 0).await);
+        under_way.abort();
+        waiting.abort();
+        assert_eq!(kept.await.unwrap(), Ok(vec![2]));
+        assert_eq!(*batcher.core.entries.lock(), [[1], [2]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_without_an_answer_holds_up_others_only_until_the_lead_ends() {
+        let batcher = Batcher::new(Scripted::default());
+        let hanging = write(&batcher, HANGS, 0).await;
+        let later = [write(&batcher, 2, 0).await, write(&batcher, TOO_LATE, 0).await];
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(batcher.core.entries.lock().len(), 1);
+        batcher.core.term.send_replace(2);
+        for writing in later {
+            assert_eq!(writing.await.unwrap(), Err(Unanswered::NotLeader));
+        }
+        assert!(!hanging.is_finished(), "its outcome is still unknown");
+    }
+}

@@ -1,0 +1,384 @@
+//! Runs this manager as a member of the Raft group. Starts and stops the Raft core, and tracks the members and the leader. Decides
+//! when a manager counts as unreachable in `docker node ls`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::error::{ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Config, ConfigError, SnapshotPolicy};
+use parking_lot::Mutex;
+use skep_common::chain;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::halt::Halt;
+use super::hearing::Hearing;
+use super::history::History;
+use super::network::Peers;
+use super::rounds::{is_quorum, keeps_quorum};
+use super::store::{GroupError, Store};
+use super::timing::{CORE_LEASE, HEARTBEAT, KEEP_ENTRIES, LEASE};
+use super::types::*;
+use crate::clock::{Clock, SwarmClock};
+use crate::rpc::wire::StateHash;
+
+/// A member that did not answer the leader for that long is unreachable.
+pub(super) const REACHABLE: Duration = Duration::from_secs(3);
+
+/// Who leads, as this manager sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leader {
+    pub raft_id: u64,
+    pub node_id: String,
+    /// `host:port`.
+    pub address: String,
+}
+
+impl Leader {
+    pub(crate) fn member(&self) -> Member {
+        Member {
+            node_id: self.node_id.clone(),
+            address: self.address.clone(),
+        }
+    }
+}
+
+/// Indexes of this manager's copy of the Raft log; 0: there is none yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogFigures {
+    pub term: u64,
+    pub last: u64,
+    pub applied: u64,
+    pub snapshot: u64,
+}
+
+/// This manager as a member of the Raft group. Pulses and proposals build on the group: [`super::pulse::Pulses`],
+/// [`super::propose::Proposer`].
+pub struct Group {
+    raft: Raft,
+    raft_id: u64,
+    node_id: String,
+    clock: Arc<SwarmClock>,
+    peers: Arc<Peers>,
+    history: History,
+    hearing: Hearing,
+    halt: Halt,
+    state: watch::Receiver<Arc<ClusterState>>,
+    leader: watch::Sender<Option<Leader>>,
+    /// When this member last knew a leader; at first, when it was started.
+    led_at: Mutex<Instant>,
+}
+
+impl Group {
+    /// Opens the store in `directory` and starts the Raft core. Fails if the store is locked, damaged or not complete.
+    pub async fn open(
+        directory: &Path,
+        cluster_id: &str,
+        node_id: &str,
+        raft_id: u64,
+        peers: Arc<Peers>,
+        clock: Clock,
+        store: Store,
+    ) -> Result<Arc<Group>, GroupError> {
+        let (log, machine, past, hearing) = store.open(directory, cluster_id, node_id, raft_id).await?;
+        let (state, halt) = (machine.subscribe(), log.halt());
+        let history = History::new(past, &machine, log.peek());
+        let config = Arc::new(config().map_err(GroupError::Config)?);
+        let raft = Raft::new(raft_id, config, peers.clone(), log, machine)
+            .await
+            .map_err(|error| GroupError::Stopped(Box::new(error)))?;
+        history.compare_with_past();
+        Ok(Arc::new(Group {
+            raft,
+            raft_id,
+            node_id: node_id.to_string(),
+            clock: Arc::new(SwarmClock::new(clock)),
+            peers,
+            history,
+            hearing,
+            halt,
+            state,
+            leader: watch::channel(None).0,
+            led_at: Mutex::new(Instant::now()),
+        }))
+    }
+
+    /// Stops this member for good, until the agent starts it again. `reason` is shown to users.
+    pub(super) async fn halt(&self, reason: String) {
+        self.halt.because(reason);
+        self.shut_down().await;
+    }
+
+    /// Ends the Raft core, if it still runs.
+    pub async fn shut_down(&self) {
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(error = %chain(&error), "the Raft core did not end well");
+        }
+    }
+
+    /// Ends the Raft core once the store has stopped this member, and stops it if the core ended for a fault of its own.
+    pub async fn watch_store(self: Arc<Self>) {
+        let mut halted = self.halted();
+        let mut metrics = self.raft.metrics();
+        let broken = metrics.wait_for(|metrics| metrics.running_state.is_err());
+        let fatal = tokio::select! {
+            Ok(metrics) = broken => metrics.running_state.clone().err(),
+            _ = halted.wait_for(Option::is_some) => None,
+        };
+        match fatal {
+            // The snapshot or the log could not be read or written.
+            Some(openraft::error::Fatal::StorageError(error)) => {
+                self.halt.for_now(format!("its store does not work: {error}"));
+            }
+            Some(_) => {}
+            None => drop(self.raft.shutdown().await),
+        }
+    }
+
+    /// Waits until the Raft core has ended, for whatever reason.
+    pub(super) async fn stopped(&self) {
+        let mut metrics = self.raft.metrics();
+        // A closed channel also means that the core has ended.
+        drop(metrics.wait_for(|metrics| metrics.running_state.is_err()).await);
+    }
+
+    /// Whether this member stopped because its disk took no writes: it can be started again.
+    pub fn is_stranded(&self) -> bool {
+        self.halt.is_passing()
+    }
+
+    /// Why this member stopped, if it did.
+    pub fn halted(&self) -> watch::Receiver<Option<String>> {
+        self.halt.subscribe()
+    }
+
+    /// Makes a new group of this member alone. Fails if the store already belongs to a group.
+    pub async fn found(&self, address: &str) -> Result<(), GroupError> {
+        let member = Member {
+            node_id: self.node_id.clone(),
+            address: address.to_string(),
+        };
+        let members = std::collections::BTreeMap::from([(self.raft_id, member)]);
+        self.raft
+            .initialize(members)
+            .await
+            .map_err(|error| GroupError::Found(Box::new(error)))
+    }
+
+    pub(super) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub fn raft_id(&self) -> u64 {
+        self.raft_id
+    }
+
+    pub fn node_id(&self) -> &str {
+        &self.node_id
+    }
+
+    /// The swarm's time: what is written to the log, and what is planned by.
+    pub fn clock(&self) -> &Arc<SwarmClock> {
+        &self.clock
+    }
+
+    pub(super) fn hearing(&self) -> &Hearing {
+        &self.hearing
+    }
+
+    pub(super) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The hashes of this member's last states.
+    pub fn hashes(&self) -> Vec<StateHash> {
+        self.history.hashes.all()
+    }
+
+    pub fn peers(&self) -> &Arc<Peers> {
+        &self.peers
+    }
+
+    pub fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.state.clone()
+    }
+
+    pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.leader.subscribe()
+    }
+
+    /// Whether this member leads and a quorum hears it: slow members do as well as others.
+    pub fn leads(&self) -> bool {
+        self.is_heard(LEASE)
+    }
+
+    /// Whether this member leads, and a quorum told it not longer ago that it hears it.
+    pub fn is_heard(&self, period: Duration) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        if metrics.running_state.is_err()
+            || !metrics.state.is_leader()
+            || metrics.current_leader != Some(self.raft_id())
+        {
+            return false;
+        }
+        let hearers = self.peers().hearing(metrics.current_term, period);
+        let present: BTreeSet<u64> = hearers.into_iter().chain([self.raft_id()]).collect();
+        is_quorum(
+            metrics.membership_config.membership().get_joint_config(),
+            &present,
+        )
+    }
+
+    /// The answer to "do you hear a leader?".
+    pub fn hears_leader(&self) -> bool {
+        self.leads() || self.hearing.within(LEASE)
+    }
+
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow().current_term
+    }
+
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.raft.data_metrics().borrow().last_log
+    }
+
+    /// The members as this one knows them.
+    pub fn membership(&self) -> Membership {
+        self.raft
+            .metrics()
+            .borrow()
+            .membership_config
+            .membership()
+            .clone()
+    }
+
+    /// Raft ids that answer this leader; itself included.
+    pub fn answering(&self) -> BTreeSet<u64> {
+        self.peers
+            .answering(REACHABLE)
+            .into_iter()
+            .chain([self.raft_id])
+            .collect()
+    }
+
+    /// Whether the members in `present` can take a voter out, and are a quorum afterwards.
+    pub fn keeps_quorum(&self, leaving: u64, present: &BTreeSet<u64>) -> bool {
+        keeps_quorum(self.membership().get_joint_config(), leaving, present)
+    }
+
+    /// Commits a change of the members. When a change is safe: `leader/members.rs`.
+    pub async fn change_members(
+        &self,
+        change: ChangeMembers<u64, Member>,
+    ) -> Result<(), RaftError<u64, ClientWriteError<u64, Member>>> {
+        self.raft.change_membership(change, false).await.map(drop)
+    }
+
+    /// The members, once the Raft core has read its log. `None`: the core has stopped.
+    pub async fn known_membership(&self) -> Option<Membership> {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let membership = metrics.borrow_and_update().membership_config.membership().clone();
+            if membership.voter_ids().next().is_some() {
+                return Some(membership);
+            }
+            metrics.changed().await.ok()?;
+        }
+    }
+
+    pub fn log_figures(&self) -> LogFigures {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        LogFigures {
+            term: metrics.current_term,
+            last: self.last_log_id().map_or(0, |id| id.index),
+            applied: metrics.last_applied.map_or(0, |id| id.index),
+            snapshot: metrics.snapshot.map_or(0, |id| id.index),
+        }
+    }
+
+    fn current_leader(&self) -> Option<Leader> {
+        let heard = if self.leads() {
+            None
+        } else {
+            Some(self.hearing.leader_within(LEASE)?)
+        };
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        if heard.is_some_and(|term| term != metrics.current_term) {
+            // This member's log does not know the leader yet that it hears.
+            return None;
+        }
+        let raft_id = metrics.current_leader?;
+        let member = metrics.membership_config.membership().get_node(&raft_id)?;
+        Some(Leader {
+            raft_id,
+            node_id: member.node_id.clone(),
+            address: member.address.clone(),
+        })
+    }
+
+    /// Keeps [`Group::leader`] true: at every change of the metrics, and as time passes without one.
+    pub async fn watch_leader(self: Arc<Self>) {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let now = self.current_leader();
+            if now.is_some() {
+                *self.led_at.lock() = Instant::now();
+            }
+            self.leader.send_if_modified(|leader| {
+                let changed = *leader != now;
+                *leader = now;
+                changed
+            });
+            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT, metrics.changed()).await {
+                self.leader.send_replace(None);
+                return;
+            }
+        }
+    }
+
+    /// How long this member has known no leader.
+    pub(super) fn without_leader(&self) -> Duration {
+        self.led_at.lock().elapsed()
+    }
+}
+
+fn config() -> Result<Config, Box<ConfigError>> {
+    let millis = |duration: Duration| duration.as_millis() as u64;
+    Config {
+        cluster_name: "swarm".to_string(),
+        heartbeat_interval: millis(HEARTBEAT),
+        // openraft's lease is its greatest election timeout; its own elections are off.
+        election_timeout_min: millis(CORE_LEASE) - 1,
+        election_timeout_max: millis(CORE_LEASE),
+        max_payload_entries: 256,
+        // See [`super::snapshots`]: the interval is the swarm's and may change.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: KEEP_ENTRIES,
+        enable_elect: false,
+        ..Config::default()
+    }
+    .validate()
+    .map_err(Box::new)
+}
+
+#[cfg(test)]
+impl Group {
+    pub fn core(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub fn past(&self) -> &super::past::Past {
+        &self.history.past
+    }
+
+    /// Every write to the Raft log takes so much longer from now on.
+    pub fn slow_disk(&self, delay: Duration) {
+        self.history.log.slow_down(delay);
+    }
+}

@@ -1,0 +1,152 @@
+//! Transfers leadership before the leader stops or is demoted, so that nobody waits for an election (Ongaro's thesis, 3.10). Chooses
+//! the successor, and sets the timeout of each step. Writes that arrive meanwhile wait for the next leader.
+
+use std::mem::ManuallyDrop;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::Role;
+use skep_orchestrator::planted::{Bug, is_planted};
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::time::{Instant, timeout};
+
+use super::group::Group;
+use super::timing::{CORE_LEASE, LEASE};
+use super::types::*;
+use crate::rpc::channel::within;
+use crate::rpc::wire::Nothing;
+
+/// How long each step may take: writes that are under way, a member that catches up, its election.
+const STEP: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(10);
+
+/// Keeps a leader quiet while it hands over. The future of a hand-over may be dropped at any step: the leader's loops end as
+/// soon as the successor leads.
+struct Quiet<'a> {
+    group: &'a Group,
+    has_yielded: &'a AtomicBool,
+}
+
+impl<'a> Quiet<'a> {
+    fn begin(group: &'a Group, has_yielded: &'a AtomicBool) -> Quiet<'a> {
+        group.raft().runtime_config().heartbeat(false);
+        Quiet { group, has_yielded }
+    }
+}
+
+impl Drop for Quiet<'_> {
+    fn drop(&mut self) {
+        self.has_yielded.store(false, Ordering::Release);
+        self.group.raft().runtime_config().heartbeat(true);
+    }
+}
+
+#[derive(Default)]
+pub struct HandOver {
+    /// Shared by all writes on this leader. A hand-over holds the lock alone.
+    writing: RwLock<()>,
+    /// A successor was asked to lead: what this member knows may be out of date from then on.
+    has_yielded: AtomicBool,
+    /// The last term in which a successor was asked. Members may vote for the successor at any time from then on.
+    yielded_term: AtomicU64,
+}
+
+impl HandOver {
+    /// Returns once another member leads; false where this one does not lead, or nobody took over.
+    pub async fn run(&self, group: &Group) -> bool {
+        let others = group.membership().voter_ids().any(|id| id != group.raft_id());
+        if !others || !group.leads() {
+            return false;
+        }
+        let Ok(_no_writes) = timeout(STEP, self.writing.write()).await else {
+            return false;
+        };
+        let Some((raft_id, successor)) = successor(group).await else {
+            return false;
+        };
+        let quiet = Quiet::begin(group, &self.has_yielded);
+        let (_quiet, unguarded) = match is_planted(Bug::HalfHandOver) {
+            true => (None, Some(ManuallyDrop::new(quiet))),
+            false => (Some(quiet), None),
+        };
+        tokio::time::sleep(CORE_LEASE).await;
+        self.yielded_term.store(group.term(), Ordering::Release);
+        self.has_yielded.store(true, Ordering::Release);
+        let is_done = ask_successor(group, raft_id, &successor).await;
+        drop(unguarded.map(ManuallyDrop::into_inner));
+        tracing::info!(to = successor.node_id, is_done, "handed the lead over");
+        is_done
+    }
+
+    /// Whether a successor was asked, and the hand-over has not ended yet.
+    pub fn is_yielding(&self) -> bool {
+        self.has_yielded.load(Ordering::Acquire)
+    }
+
+    /// Whether a successor was asked in this term, whatever came of it.
+    pub fn has_yielded_in(&self, term: u64) -> bool {
+        self.yielded_term.load(Ordering::Acquire) == term
+    }
+
+    /// Keeps a hand-over from beginning while a write is under way. `None`: a hand-over runs or waits.
+    pub fn allow_write(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.writing.try_read().ok()
+    }
+}
+
+/// Whether a member is to stay a manager. A successor that leaves or is demoted would only hand the lead back.
+fn stays(group: &Group, raft_id: u64) -> bool {
+    let state = group.state().borrow().clone();
+    let mut nodes = state.nodes.values();
+    nodes.any(|node| node.raft_id == raft_id && node.spec.role() == Role::Manager && !node.has_left)
+}
+
+/// A voter in reach that stays and has the whole log. Nobody is waited for where none is in reach.
+async fn successor(group: &Group) -> Option<(u64, Member)> {
+    let deadline = Instant::now() + STEP;
+    while Instant::now() < deadline {
+        let mut answering = group.peers().answering(LEASE);
+        answering.retain(|raft_id| stays(group, *raft_id));
+        if answering.is_empty() {
+            return None;
+        }
+        let metrics = group.raft().metrics().borrow().clone();
+        let membership = metrics.membership_config.membership();
+        let mut followers = metrics.replication.iter().flatten();
+        let whole = followers.find(|(id, matching)| {
+            **id != group.raft_id()
+                && matching.map(|at| at.index) == metrics.last_log_index
+                && answering.contains(id)
+                && membership.voter_ids().any(|voter| voter == **id)
+        });
+        if let Some((id, _)) = whole {
+            return membership.get_node(id).map(|member| (*id, member.clone()));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    None
+}
+
+async fn ask_successor(group: &Group, raft_id: u64, member: &Member) -> bool {
+    let Ok(mut client) = group.peers().raft(member) else {
+        return false;
+    };
+    if let Err(error) = client.take_over(within(Nothing {}, STEP)).await {
+        tracing::warn!(raft_id, error = %chain(&error), "a member does not take over");
+        return false;
+    }
+    let mut leader = group.leader();
+    let taken = leader.wait_for(|now| now.as_ref().is_some_and(|now| now.raft_id != group.raft_id()));
+    matches!(timeout(STEP, taken).await, Ok(Ok(_)))
+}
+
+/// The leader asks this member to lead: it stands at once, and says in its requests for votes that it was asked.
+///
+/// # Errors
+/// The Raft core does not run.
+pub async fn take_over(group: &Group) -> Result<(), openraft::error::Fatal<u64>> {
+    let next = group.raft().metrics().borrow().current_term + 1;
+    group.peers().stand_as_asked(next);
+    group.raft().trigger().elect().await
+}

@@ -1,0 +1,332 @@
+//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines the tables.
+//!
+//! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges them. A failed commit stops
+//! the manager, because the contents of the disk are then unknown.
+
+mod disk;
+mod file;
+mod offline;
+mod peek;
+mod sizes;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::storage::{LogFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, RwLock};
+use redb::DatabaseError;
+use skep_orchestrator::planted::{Bug, is_planted};
+use tokio::sync::{oneshot, watch};
+
+use super::halt::Halt;
+use super::record::*;
+use super::seal::Sealer;
+use super::types::*;
+use disk::{Bounds, COMMITTED, Shared, VOTE};
+use writer::{Op, Writer};
+
+pub use disk::{LogError, WAY_BACK};
+pub use peek::Peek;
+
+/// How often is looked whether a stopped member has let go of its store, and the pause between: twenty seconds.
+const LOOKS: u32 = 400;
+const PAUSE: Duration = Duration::from_millis(50);
+/// Bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
+const APPEND: u64 = 1 << 20;
+
+/// openraft's log store. Clones read the same log.
+#[derive(Clone)]
+pub struct LogStore {
+    shared: Arc<Shared>,
+    writer: Arc<Writer>,
+    /// See [`LogStore::purge_behind`].
+    snapshot_end: Option<watch::Receiver<Option<LogId>>>,
+}
+
+impl LogStore {
+    /// Opens the log and checks all of it: every page, every seal, no hole. With `must_exist` an absent file is an error
+    /// instead of a new log. Blocking.
+    pub fn open(path: &Path, sealer: Arc<Sealer>, must_exist: bool) -> Result<LogStore, LogError> {
+        let is_new = file::is_missing_or_empty(path)?;
+        if must_exist && is_new {
+            return Err(LogError::Missing {
+                path: path.to_path_buf(),
+            });
+        }
+        let database = if is_new {
+            file::create(path)?
+        } else {
+            file::open(path)?
+        };
+        let shared = Shared {
+            database,
+            sealer,
+            pending: RwLock::new(BTreeMap::new()),
+            committed: Mutex::new(None),
+            tip: Mutex::new(None),
+            sizes: Mutex::default(),
+            halt: Halt::default(),
+            #[cfg(test)]
+            delay: disk::Delay::default(),
+            #[cfg(test)]
+            path: path.to_path_buf(),
+        };
+        shared.prepare(path, must_exist)?;
+        if is_new {
+            file::put_in_place(path)?;
+        }
+        shared.check()?;
+        let committed = shared.meta::<LogIdRecord>(COMMITTED)?.map(LogId::from);
+        *shared.committed.lock() = committed;
+        *shared.tip.lock() = shared.last()?;
+        let shared = Arc::new(shared);
+        let writer = Arc::new(Writer::spawn(shared.clone()));
+        Ok(LogStore {
+            shared,
+            writer,
+            snapshot_end: None,
+        })
+    }
+
+    /// From now on, a purge waits until the snapshot on the disk holds the purged entries.
+    ///
+    /// openraft 0.9 purges the log while it still installs a snapshot from the leader. If a crash or a full disk then kept the snapshot
+    /// from being stored, this manager would have neither the entries nor the snapshot.
+    pub fn purge_behind(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
+        #[cfg(test)]
+        if self.shared.has(skep_sim::Bug::PurgeDoesNotWait) {
+            return;
+        }
+        self.snapshot_end = Some(snapshot_end);
+    }
+
+    /// As [`Self::open`] of a log that must exist, once the member that was just stopped has let go of it: a request that is
+    /// under way may hold it for a moment. Blocking.
+    pub fn open_released(path: &Path, sealer: &Arc<Sealer>) -> Result<LogStore, LogError> {
+        for _ in 0..LOOKS {
+            match Self::open(path, sealer.clone(), true) {
+                Err(LogError::Open {
+                    source: DatabaseError::DatabaseAlreadyOpen,
+                    ..
+                }) => std::thread::sleep(PAUSE),
+                opened => return opened,
+            }
+        }
+        Self::open(path, sealer.clone(), true)
+    }
+
+    /// The last entry that only the snapshot holds. Blocking.
+    pub fn purged(&self) -> Result<Option<LogId>, LogError> {
+        self.shared.purged()
+    }
+
+    /// What this member voted for last. Blocking.
+    pub fn vote(&self) -> Result<Option<Vote>, LogError> {
+        Ok(self.shared.meta::<VoteRecord>(VOTE)?.map(Vote::from))
+    }
+
+    /// Says when this log stops its manager.
+    pub fn halt(&self) -> Halt {
+        self.shared.halt.clone()
+    }
+
+    /// A look into the log that does not hold it.
+    pub fn peek(&self) -> Peek {
+        Peek::new(&self.shared)
+    }
+
+    async fn submit(&self, make: impl FnOnce(oneshot::Sender<()>) -> Op) -> Result<(), LogError> {
+        let (done, wait) = oneshot::channel();
+        self.writer.send(make(done))?;
+        wait.await.map_err(|_| LogError::WriterGone)
+    }
+
+    fn state(&self) -> Result<LogState<TypeConfig>, LogError> {
+        let last_pending = self
+            .shared
+            .pending
+            .read()
+            .last_key_value()
+            .map(|(_, entry)| entry.log_id);
+        let last_log_id = match last_pending {
+            Some(id) => Some(id),
+            None => self.shared.last()?,
+        };
+        Ok(LogState {
+            last_purged_log_id: self.shared.purged()?,
+            last_log_id,
+        })
+    }
+
+    /// The first entries of a range that fit into `limit` bytes, and one entry at least. The disk is read on another thread.
+    async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
+        if is_empty(bounds) {
+            return Ok(Vec::new());
+        }
+        // Pending before stored: an entry that leaves `pending` meanwhile is stored already.
+        let mut entries = Vec::new();
+        fill(
+            &mut entries,
+            limit,
+            self.shared.pending.read().range(bounds).map(|(_, entry)| entry),
+        );
+        let before = match entries.first() {
+            Some(first) => (bounds.0, Bound::Excluded(first.log_id.index)),
+            None => bounds,
+        };
+        // The leader sends most entries before they are on its own disk.
+        if is_empty(before) {
+            return Ok(entries);
+        }
+        let shared = self.shared.clone();
+        let stored = tokio::task::spawn_blocking(move || shared.stored(before, limit)).await;
+        let mut stored = stored.map_err(LogError::Task)??;
+        let next = stored.last().map(|last| last.log_id.index + 1);
+        if next.is_none() || next == entries.first().map(|first| first.log_id.index) {
+            fill(&mut stored, limit, entries.iter());
+        }
+        Ok(stored)
+    }
+}
+
+/// Adds entries while all fit into `limit` bytes. The first entry always fits.
+fn fill<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
+    let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
+    for entry in more {
+        bytes += entry_bytes(entry);
+        if bytes > limit && !entries.is_empty() {
+            return;
+        }
+        entries.push(entry.clone());
+    }
+}
+
+/// `BTreeMap::range` and redb panic or fail on a range that ends before it starts.
+fn is_empty(bounds: Bounds) -> bool {
+    let start = match bounds.0 {
+        Bound::Included(index) => index,
+        Bound::Excluded(index) => index.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    match bounds.1 {
+        Bound::Included(index) => start > index,
+        Bound::Excluded(index) => start >= index,
+        Bound::Unbounded => false,
+    }
+}
+
+fn reading(error: LogError) -> StorageError {
+    StorageIoError::read_logs(&error).into()
+}
+
+fn writing(error: LogError) -> StorageError {
+    StorageIoError::write_logs(&error).into()
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<LogEntry>, StorageError> {
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
+        self.entries(bounds, u64::MAX).await.map_err(reading)
+    }
+
+    /// Reads what one append to another member carries.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
+        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        let mut entries = self.entries(bounds, APPEND).await.map_err(reading)?;
+        // The log may have been purged meanwhile. Later entries must not be sent in place of the first ones.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogStore;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+        self.state().map_err(reading)
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+        if is_planted(Bug::UnstoredVote) {
+            return Ok(());
+        }
+        let vote = *vote;
+        self.submit(|done| Op::Vote { vote, done })
+            .await
+            .map_err(|error| StorageIoError::write_vote(&error).into())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
+        self.vote()
+            .map_err(|error| StorageIoError::read_vote(&error).into())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        *self.shared.committed.lock() = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+        Ok(*self.shared.committed.lock())
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    where
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<LogEntry> = entries.into_iter().collect();
+        {
+            let (mut pending, mut sizes) = (self.shared.pending.write(), self.shared.sizes.lock());
+            for entry in &entries {
+                sizes.note(entry.log_id.index, entry_bytes(entry));
+                pending.insert(entry.log_id.index, entry.clone());
+            }
+        }
+        if let Some(last) = entries.last() {
+            *self.shared.tip.lock() = Some(last.log_id);
+        }
+        self.writer
+            .send(Op::Append { entries, callback })
+            .map_err(writing)
+    }
+
+    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let from = log_id.index;
+        self.shared.sizes.lock().truncate(from);
+        self.submit(|done| Op::Truncate { from, done })
+            .await
+            .map_err(writing)
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        if let Some(snapshot_end) = &mut self.snapshot_end {
+            let holds = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
+            if snapshot_end.wait_for(holds).await.is_err() {
+                return Err(writing(LogError::NoSnapshot { index: log_id.index }));
+            }
+        }
+        self.shared.note_purge(log_id);
+        self.submit(|done| Op::Purge { upto: log_id, done })
+            .await
+            .map_err(writing)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,277 @@
+//! Defines the tables of the file `raft.redb`, and reads and checks its records. Contains the errors for a log that is missing, has a
+//! gap or cannot be opened.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use skep_common::FileError;
+
+use super::sizes::Sizes;
+use crate::raft::halt::{Halt, unwritable};
+use crate::raft::record::*;
+use crate::raft::seal::{SealError, Sealer};
+use crate::raft::types::*;
+
+/// For users, whatever of the store is missing or damaged.
+pub const WAY_BACK: &str = "Nothing was changed. Put it back from a backup; or, if there are other managers, have one demote this node and promote it again";
+pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(super) const LOG_NAME: &str = "log";
+/// Names in `meta`; also the table names that those records are sealed for.
+pub(super) const VOTE: &str = "vote";
+pub(super) const PURGED: &str = "purged";
+pub(super) const COMMITTED: &str = "committed";
+const BIRTH: &str = "birth";
+
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    #[error(
+        "{path} is missing, empty or of another time than the rest of the Raft store. {}",
+        WAY_BACK
+    )]
+    Missing { path: PathBuf },
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("open {path}")]
+    Open {
+        path: PathBuf,
+        source: redb::DatabaseError,
+    },
+    #[error("{operation} in the Raft log")]
+    Database {
+        operation: &'static str,
+        #[source]
+        source: Box<redb::Error>,
+    },
+    #[error("the Raft log has a hole before index {index}")]
+    Hole { index: u64 },
+    #[error("the snapshot that replaces the entries up to index {index} was not stored")]
+    NoSnapshot { index: u64 },
+    #[error(transparent)]
+    Seal(#[from] SealError),
+    #[error("record {index} of {table} has the wrong type")]
+    Decode {
+        table: &'static str,
+        index: u64,
+        source: prost::DecodeError,
+    },
+    #[error("the writer of the Raft log is gone")]
+    WriterGone,
+    #[error("the task that reads the Raft log failed")]
+    Task(#[source] tokio::task::JoinError),
+}
+
+impl LogError {
+    /// Why the log cannot be written, for users.
+    pub(super) fn reason(&self) -> String {
+        match self {
+            LogError::Database { source, .. } => match &**source {
+                redb::Error::Io(error) => unwritable(error),
+                other => format!("{self}: {other}"),
+            },
+            other => other.to_string(),
+        }
+    }
+}
+
+pub(super) fn database<E: Into<redb::Error>>(operation: &'static str) -> impl FnOnce(E) -> LogError {
+    move |error| LogError::Database {
+        operation,
+        source: Box::new(error.into()),
+    }
+}
+
+/// What writer, readers and store share.
+pub(super) struct Shared {
+    pub(super) database: Database,
+    pub(super) sealer: Arc<Sealer>,
+    /// Entries that were handed to the writer and are not on disk yet.
+    pub(super) pending: RwLock<BTreeMap<u64, LogEntry>>,
+    /// Written with the next commit: losing it costs nothing but a later start of apply.
+    pub(super) committed: Mutex<Option<LogId>>,
+    /// The last entry that was appended, on disk or not; one that was truncated counts until another takes its place.
+    pub(super) tip: Mutex<Option<LogId>>,
+    pub(super) sizes: Mutex<Sizes>,
+    /// Stops the manager when a write fails.
+    pub(super) halt: Halt,
+    #[cfg(test)]
+    pub(super) delay: Delay,
+    #[cfg(test)]
+    pub(super) path: PathBuf,
+}
+
+/// For tests: how much longer every write takes, in milliseconds.
+#[cfg(test)]
+#[derive(Clone, Default)]
+pub(crate) struct Delay(Arc<std::sync::atomic::AtomicU64>);
+
+#[cfg(test)]
+impl Delay {
+    pub(crate) fn set(&self, delay: std::time::Duration) {
+        self.0
+            .store(delay.as_millis() as u64, std::sync::atomic::Ordering::Release);
+    }
+
+    /// Blocks for that long, or until it is made shorter.
+    pub(super) fn wait(&self) {
+        let start = tokio::time::Instant::now();
+        while start.elapsed().as_millis() < u128::from(self.0.load(std::sync::atomic::Ordering::Acquire)) {
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+    }
+}
+
+pub(super) type Bounds = (Bound<u64>, Bound<u64>);
+
+impl Shared {
+    #[cfg(test)]
+    pub(super) fn has(&self, bug: skep_sim::Bug) -> bool {
+        skep_sim::is_planted(&self.path, bug)
+    }
+
+    /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
+    ///
+    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages
+    /// in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would take a damaged last commit
+    /// for an unfinished commit, and drop acknowledged entries without a word.
+    pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
+        let mut transaction = self.database.begin_write().map_err(database("begin a write"))?;
+        transaction.set_two_phase_commit(true);
+        #[cfg(test)]
+        if self.has(skep_sim::Bug::OnePhaseCommit) {
+            transaction.set_two_phase_commit(false);
+        }
+        Ok(transaction)
+    }
+
+    /// Updates what is in memory for a purge of the entries up to and including `upto`.
+    pub(super) fn note_purge(&self, upto: LogId) {
+        self.sizes.lock().purge(upto.index);
+        let mut tip = self.tip.lock();
+        // A tip with a higher term but a lower index is a former leader's entry, which the purge removes.
+        *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
+    }
+
+    /// Makes the tables of a new log; in an old one the birth record proves that the file is this node's.
+    pub(super) fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
+        let transaction = self.begin()?;
+        {
+            transaction
+                .open_table(LOG)
+                .map_err(database("open the log table"))?;
+            let mut meta = transaction
+                .open_table(META)
+                .map_err(database("open the meta table"))?;
+            let birth = meta
+                .get(BIRTH)
+                .map_err(database("read the birth record"))?
+                .map(|v| v.value().to_vec());
+            match birth {
+                Some(bytes) => {
+                    self.sealer.unseal(BIRTH, 0, &bytes)?;
+                }
+                None if must_exist => {
+                    return Err(LogError::Missing {
+                        path: path.to_path_buf(),
+                    });
+                }
+                None => {
+                    let sealed = self.sealer.seal(BIRTH, 0, 0, &[])?;
+                    meta.insert(BIRTH, sealed.as_slice())
+                        .map_err(database("write the birth record"))?;
+                }
+            }
+        }
+        transaction.commit().map_err(database("commit the tables"))
+    }
+
+    /// Opens every record and looks for holes.
+    pub(super) fn check(&self) -> Result<(), LogError> {
+        self.meta::<VoteRecord>(VOTE)?;
+        let purged = self.meta::<LogIdRecord>(PURGED)?;
+        let mut expected = purged.map(|id| id.index + 1);
+        let log = self.log()?;
+        for row in log.range::<u64>(..).map_err(database("scan"))? {
+            let (key, value) = row.map_err(database("scan"))?;
+            let index = key.value();
+            if expected.is_some_and(|expected| expected != index) {
+                return Err(LogError::Hole { index });
+            }
+            let entry = self.entry(index, value.value())?;
+            self.sizes.lock().note(index, entry_bytes(&entry));
+            expected = Some(index + 1);
+        }
+        Ok(())
+    }
+
+    fn log(&self) -> Result<ReadOnlyTable<u64, &'static [u8]>, LogError> {
+        let transaction = self.database.begin_read().map_err(database("begin"))?;
+        let log = transaction.open_table(LOG);
+        log.map_err(database("open the log table"))
+    }
+
+    fn entry(&self, index: u64, sealed: &[u8]) -> Result<LogEntry, LogError> {
+        let (_, plain) = self.sealer.unseal(LOG_NAME, index, sealed)?;
+        let record = EntryRecord::decode(plain.as_slice()).map_err(|source| LogError::Decode {
+            table: LOG_NAME,
+            index,
+            source,
+        })?;
+        Ok(record.into())
+    }
+
+    pub(super) fn meta<M: Message + Default>(&self, name: &'static str) -> Result<Option<M>, LogError> {
+        let transaction = self.database.begin_read().map_err(database("begin"))?;
+        let table = transaction
+            .open_table(META)
+            .map_err(database("open the meta table"))?;
+        let Some(value) = table.get(name).map_err(database("read a meta record"))? else {
+            return Ok(None);
+        };
+        let (_, plain) = self.sealer.unseal(name, 0, value.value())?;
+        M::decode(plain.as_slice())
+            .map(Some)
+            .map_err(|source| LogError::Decode {
+                table: name,
+                index: 0,
+                source,
+            })
+    }
+
+    pub(super) fn purged(&self) -> Result<Option<LogId>, LogError> {
+        Ok(self.meta::<LogIdRecord>(PURGED)?.map(LogId::from))
+    }
+
+    /// The last entry on disk, or the last that was purged.
+    pub(super) fn last(&self) -> Result<Option<LogId>, LogError> {
+        Ok(self.last_stored()?.or(self.purged()?))
+    }
+
+    fn last_stored(&self) -> Result<Option<LogId>, LogError> {
+        let log = self.log()?;
+        let last = log.last().map_err(database("read the last entry"))?;
+        last.map(|(key, value)| Ok(self.entry(key.value(), value.value())?.log_id))
+            .transpose()
+    }
+
+    /// Stops before the first entry that does not fit into `limit` bytes, without opening that entry. Blocking.
+    pub(super) fn stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
+        let log = self.log()?;
+        let rows = log.range::<u64>(bounds).map_err(database("read entries"))?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for row in rows {
+            let (key, value) = row.map_err(database("read entries"))?;
+            bytes += value.value().len() as u64;
+            if bytes > limit && !entries.is_empty() {
+                break;
+            }
+            entries.push(self.entry(key.value(), value.value())?);
+        }
+        Ok(entries)
+    }
+}

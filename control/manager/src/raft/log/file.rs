@@ -1,0 +1,113 @@
+//! Opens and creates the file of the Raft log. A new log gets its name only when it is complete, so a crash never leaves half a log.
+
+use std::path::{Path, PathBuf};
+
+use redb::Database;
+use skep_common::{FileContext, disk, or_empty};
+
+use super::disk::LogError;
+
+const CACHE_BYTES: usize = 16 << 20;
+
+pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
+    Ok(or_empty(disk::size(path)).on_file("look at", path)? == 0)
+}
+
+/// Opens an existing log, and checks every page.
+pub(super) fn open(path: &Path) -> Result<Database, LogError> {
+    #[cfg(test)]
+    if skep_sim::is_planted(path, skep_sim::Bug::StartDoesNotSync) {
+        return database(path);
+    }
+    // The last process may have died between a rename in this folder and the folder's fsync. This process will rely on what it sees.
+    disk::sync_name(path).on_file("sync the folder of", path)?;
+    database(path)
+}
+
+/// Creates an empty database beside `path`. Call [`put_in_place`] when the database has its tables.
+pub(super) fn create(path: &Path) -> Result<Database, LogError> {
+    let draft = draft_of(path);
+    disk::remove(&draft).on_file("remove", &draft)?;
+    database(&draft)
+}
+
+pub(super) fn put_in_place(path: &Path) -> Result<(), LogError> {
+    Ok(disk::rename(&draft_of(path), path).on_file("create", path)?)
+}
+
+fn draft_of(path: &Path) -> PathBuf {
+    #[cfg(test)]
+    if skep_sim::is_planted(path, skep_sim::Bug::LogMadeInPlace) {
+        return path.to_path_buf();
+    }
+    disk::draft_of(path)
+}
+
+fn database(path: &Path) -> Result<Database, LogError> {
+    let mut builder = Database::builder();
+    builder
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(true);
+    let failed = |source| LogError::Open {
+        path: path.to_path_buf(),
+        source,
+    };
+    #[cfg(test)]
+    if let Some(sim) = skep_sim::SimDisk::holding(path) {
+        return simulated::open(&builder, &sim, path).map_err(failed);
+    }
+    builder.create(path).map_err(failed)
+}
+
+/// Puts a simulated disk under redb.
+#[cfg(test)]
+mod simulated {
+    use std::io::{self, ErrorKind};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use redb::{Builder, Database, DatabaseError, StorageBackend};
+    use skep_sim::{SimDisk, SimFile};
+
+    pub(super) fn open(
+        builder: &Builder,
+        sim: &Arc<SimDisk>,
+        path: &Path,
+    ) -> Result<Database, DatabaseError> {
+        match sim.open(path) {
+            Ok(file) => builder.create_with_backend(Backend(file)),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(DatabaseError::DatabaseAlreadyOpen),
+            Err(error) => Err(DatabaseError::Storage(redb::StorageError::Io(error))),
+        }
+    }
+
+    struct Backend(SimFile);
+
+    impl std::fmt::Debug for Backend {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a simulated file")
+        }
+    }
+
+    impl StorageBackend for Backend {
+        fn len(&self) -> io::Result<u64> {
+            self.0.size()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            self.0.read(offset, out)
+        }
+
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.0.set_size(len)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            self.0.sync()
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+            self.0.write(offset, data)
+        }
+    }
+}

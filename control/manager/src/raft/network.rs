@@ -1,0 +1,466 @@
+//! Sends log entries, snapshots and votes to the other managers. Sets the timeouts for slow managers and links, and the delay before
+//! retrying an unreachable manager. `log.rs` limits the size of an append, and `answer.rs` is the receiving side.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use openraft::error::{
+    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
+    Unreachable,
+};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, Snapshot};
+use parking_lot::Mutex;
+use skep_model::MAX_MESSAGE;
+use skep_orchestrator::planted::{Bug, is_planted};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::confirmed::Confirmed;
+use super::record::*;
+use super::types::*;
+use crate::rpc::channel::{Dialer, Kind, timely, within};
+use crate::rpc::wire::service::control_client::ControlClient;
+use crate::rpc::wire::service::logs_client::LogsClient;
+use crate::rpc::wire::service::raft_client::RaftClient;
+use crate::rpc::wire::service::visits_client::VisitsClient;
+use crate::rpc::wire::{self, AppendOutcome};
+
+/// Bytes of a snapshot in one message. The slowest link takes one message in a second.
+const CHUNK: usize = 64 << 10;
+/// Entries of fewer bytes are sent without asking whether the member has them.
+const SMALL_APPEND: u64 = 16 << 10;
+/// How long a member may take for a call that carries nothing: its disk may be busy.
+const SLOWEST_ANSWER: Duration = Duration::from_secs(10);
+/// Bytes that a member must be able to take in a second.
+const SLOWEST_LINK: u64 = 64 << 10;
+/// A member that answers nothing for so long, no pulse either, has lost what is under way.
+const SILENT: Duration = Duration::from_secs(3);
+/// How long a member that cannot be reached is left alone.
+const BACKOFF: Duration = Duration::from_millis(200);
+
+/// Channels to the members, and when each last answered.
+pub struct Peers {
+    calls: Channels,
+    /// For entries and snapshots.
+    bulk: Channels,
+    /// For the leader's pulse and what members ask each other before an election ([`super::pulse`]).
+    pulses: Channels,
+    answered: Mutex<BTreeMap<u64, Instant>>,
+    /// Of each member that hears this leader: in which term, and when the pulse was sent that it answered.
+    hearing: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    /// Of each member that gets a snapshot: how many bytes its connection has taken, and when the last ones.
+    snapshots: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    /// The term in which this member stands because the leader asked it to; 0 before.
+    asked_term: AtomicU64,
+    confirmed: Confirmed,
+    /// The bytes of all entries that were sent.
+    #[cfg(test)]
+    pub(crate) sent: AtomicU64,
+}
+
+/// The open channels of one kind, by node id and address.
+struct Channels {
+    dialer: Dialer,
+    open: Mutex<BTreeMap<(String, String), Channel>>,
+}
+
+fn key(member: &Member) -> (String, String) {
+    (member.node_id.clone(), member.address.clone())
+}
+
+impl Channels {
+    fn new(dialer: Dialer) -> Channels {
+        Channels {
+            dialer,
+            open: Mutex::default(),
+        }
+    }
+
+    fn to(&self, member: &Member) -> Result<Channel, Status> {
+        let key = key(member);
+        let mut open = self.open.lock();
+        if let Some(channel) = open.get(&key) {
+            return Ok(channel.clone());
+        }
+        let channel = self
+            .dialer
+            .channel(&member.address, &member.node_id)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        open.insert(key, channel.clone());
+        Ok(channel)
+    }
+}
+
+impl Peers {
+    pub fn new(dialer: Dialer) -> Peers {
+        Peers {
+            calls: Channels::new(dialer.clone()),
+            bulk: Channels::new(dialer.of_kind(Kind::Bulk)),
+            pulses: Channels::new(dialer.of_kind(Kind::Pulses)),
+            answered: Mutex::new(BTreeMap::new()),
+            hearing: Mutex::new(BTreeMap::new()),
+            snapshots: Mutex::default(),
+            asked_term: AtomicU64::default(),
+            confirmed: Confirmed::default(),
+            #[cfg(test)]
+            sent: AtomicU64::default(),
+        }
+    }
+
+    /// For connections that are not shared.
+    pub fn dialer(&self) -> &Dialer {
+        &self.calls.dialer
+    }
+
+    /// Dials anew from now on: members refuse calls on a connection once the certificate that it was made with has expired.
+    pub fn dial_anew(&self) {
+        for channels in [&self.calls, &self.bulk, &self.pulses] {
+            channels.open.lock().clear();
+        }
+    }
+
+    /// Only for the thread of the pulses: a channel's work is done where it was first asked for.
+    pub fn pulse(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
+        Ok(RaftClient::new(self.pulses.to(member)?))
+    }
+
+    pub fn raft(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
+        Ok(RaftClient::new(self.calls.to(member)?))
+    }
+
+    /// For what may be large.
+    fn bulk(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
+        let client = RaftClient::new(self.bulk.to(member)?);
+        Ok(client
+            .max_decoding_message_size(MAX_MESSAGE)
+            .max_encoding_message_size(MAX_MESSAGE))
+    }
+
+    pub fn control(&self, member: &Member) -> Result<ControlClient<Channel>, Status> {
+        let client = ControlClient::new(self.calls.to(member)?);
+        Ok(client
+            .max_decoding_message_size(MAX_MESSAGE)
+            .max_encoding_message_size(MAX_MESSAGE))
+    }
+
+    pub fn logs(&self, member: &Member) -> Result<LogsClient<Channel>, Status> {
+        Ok(LogsClient::new(self.calls.to(member)?))
+    }
+
+    pub fn visits(&self, member: &Member) -> Result<VisitsClient<Channel>, Status> {
+        Ok(VisitsClient::new(self.calls.to(member)?))
+    }
+
+    /// Asks a member what it hears of a leader, without standing for election. `None`: no answer in time.
+    pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteReply> {
+        let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
+        let reply = timely(deadline, request, |request| client.pre_vote(request));
+        reply.await.ok()
+    }
+
+    /// Asks a member for its time and, if it leads, for the members that answer. `leaving`: see [`wire::HealthRequest`].
+    pub async fn health(
+        &self,
+        member: &Member,
+        leaving: Option<u64>,
+        deadline: Duration,
+    ) -> Option<wire::HealthReply> {
+        let (mut client, request) = (self.control(member).ok()?, wire::HealthRequest { leaving });
+        let reply = timely(deadline, request, |request| client.health(request));
+        reply.await.ok()
+    }
+
+    /// Members that answered a Raft RPC of ours not longer ago than `within`.
+    pub fn answering(&self, within: Duration) -> Vec<u64> {
+        let now = Instant::now();
+        self.answered
+            .lock()
+            .iter()
+            .filter(|(_, at)| now.duration_since(**at) <= within)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Members that hear the leader of this term, by a pulse that was sent not longer ago than `within`.
+    pub fn hearing(&self, term: u64, within: Duration) -> Vec<u64> {
+        let now = Instant::now();
+        self.hearing
+            .lock()
+            .iter()
+            .filter(|(_, (of, sent))| *of == term && now.duration_since(*sent) <= within)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Requests for votes of this term say that the leader hands over.
+    pub fn stand_as_asked(&self, term: u64) {
+        self.asked_term.store(term, Ordering::Release);
+    }
+
+    pub(super) fn note_answer(&self, raft_id: u64) {
+        self.answered.lock().insert(raft_id, Instant::now());
+    }
+
+    /// When a member last answered, or took a part of a snapshot. Pulses may get lost on a link that a snapshot fills.
+    pub fn last_sign(&self, raft_id: u64) -> Option<Instant> {
+        let answered = self.answered.lock().get(&raft_id).copied();
+        answered.max(self.snapshots.lock().get(&raft_id).map(|(_, at)| *at))
+    }
+
+    /// The bytes of the last snapshot that were sent to a member.
+    pub(super) fn snapshot_sent(&self, raft_id: u64) -> u64 {
+        self.snapshots.lock().get(&raft_id).map_or(0, |(bytes, _)| *bytes)
+    }
+
+    /// Returns when the member has answered nothing for [`SILENT`], no pulse either.
+    async fn silence(&self, raft_id: u64) {
+        let start = Instant::now();
+        loop {
+            let last = self.last_sign(raft_id);
+            let silent = last.map_or(start, |last| last.max(start)).elapsed();
+            if silent >= SILENT {
+                return;
+            }
+            tokio::time::sleep(SILENT - silent).await;
+        }
+    }
+
+    /// Answers may overtake each other.
+    pub(super) fn note_hearing(&self, raft_id: u64, term: u64, sent: Instant) {
+        let mut hearing = self.hearing.lock();
+        let last = hearing.entry(raft_id).or_insert((term, sent));
+        *last = (*last).max((term, sent));
+    }
+}
+
+/// The way to one member, for openraft.
+pub struct Connection {
+    peers: Arc<Peers>,
+    target: u64,
+    member: Member,
+    /// The end of the member's log was found: the member lacks all further entries.
+    has_found_end: bool,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
+        Connection {
+            peers: self.clone(),
+            target,
+            member: node.clone(),
+            has_found_end: false,
+        }
+    }
+}
+
+type RpcError<E = RaftError<u64>> = RPCError<u64, Member, E>;
+
+/// A member that does not serve us is left alone for a while: a connection it refuses must not be tried in a tight loop.
+/// One that was only slow is asked again at once.
+fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
+    match status.code() {
+        Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
+        _ => RPCError::Unreachable(Unreachable::new(status)),
+    }
+}
+
+/// How long a member may take for so many bytes.
+pub fn patience(bytes: u64) -> Duration {
+    SLOWEST_ANSWER + Duration::from_secs(bytes / SLOWEST_LINK)
+}
+
+impl Connection {
+    /// Awaits the answer to what may be large. A member that is late or silent is dialled anew for the next call: TCP may take minutes
+    /// to notice that a link works again.
+    async fn answer<T>(
+        &self,
+        deadline: Duration,
+        call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            answer = call => {
+                let answer = answer?.into_inner();
+                self.peers.note_answer(self.target);
+                return Ok(answer);
+            }
+            () = tokio::time::sleep(deadline) => {}
+            () = self.peers.silence(self.target) => {}
+        }
+        self.peers.bulk.open.lock().remove(&key(&self.member));
+        Err(Status::deadline_exceeded("the member did not answer in time"))
+    }
+
+    /// Sends the entries that follow `prev`, with the vote and the commit index of `rpc`.
+    async fn append(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        prev: Option<LogId>,
+        entries: &[LogEntry],
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        let bytes = entries.iter().map(entry_bytes).sum();
+        let term = rpc.vote.leader_id().term;
+        let last = entries.last().map(|entry| entry.log_id).or(prev);
+        let request = wire::AppendRequest {
+            vote: rpc.vote.into(),
+            prev: prev.map(Into::into),
+            entries: entries.iter().map(Into::into).collect(),
+            commit: rpc.leader_commit.map(Into::into),
+            confirmed: self.peers.confirmed.by(self.target, term).map(Into::into),
+            to: self.target,
+        };
+        #[cfg(test)]
+        self.peers.sent.fetch_add(bytes, Ordering::Relaxed);
+        let deadline = patience(bytes);
+        let mut client = self.peers.bulk(&self.member).map_err(|s| rpc_error(&s))?;
+        let reply = self
+            .answer(deadline, client.append(within(request, deadline)))
+            .await
+            .map_err(|s| rpc_error(&s))?;
+        match reply.outcome {
+            Some(AppendOutcome::Success(_)) => {
+                self.peers.confirmed.note(self.target, term, last);
+                Ok(AppendEntriesResponse::Success)
+            }
+            Some(AppendOutcome::Partial(partial)) => Ok(AppendEntriesResponse::PartialSuccess(
+                partial.matching.map(Into::into),
+            )),
+            Some(AppendOutcome::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
+            Some(AppendOutcome::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+            None => Err(rpc_error(&Status::internal("an append reply without outcome"))),
+        }
+    }
+}
+
+impl RaftNetwork<TypeConfig> for Connection {
+    /// A new leader looks for the end of a member's log by sending entries, from the middle of its own log on. It commits
+    /// nothing meanwhile. So empty appends first ask whether the member has large entries, and the entry before them.
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        if !self.has_found_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND {
+            // At first no member has the entries of this leader's own term.
+            let ids = || rpc.entries.iter().map(|entry| entry.log_id);
+            let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
+            let last = older.or(ids().next_back());
+            match self.append(&rpc, last, &[]).await? {
+                AppendEntriesResponse::Success => return Ok(AppendEntriesResponse::PartialSuccess(last)),
+                AppendEntriesResponse::Conflict => {}
+                answer => return Ok(answer),
+            }
+            match self.append(&rpc, rpc.prev_log_id, &[]).await? {
+                AppendEntriesResponse::Success => self.has_found_end = true,
+                answer => return Ok(answer),
+            }
+        }
+        match self.append(&rpc, rpc.prev_log_id, &rpc.entries).await {
+            Err(RPCError::Network(_)) if is_planted(Bug::CommitWithoutQuorum) => {
+                Ok(AppendEntriesResponse::Success)
+            }
+            answer => answer,
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _rpc: InstallSnapshotRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, RpcError<RaftError<u64, InstallSnapshotError>>> {
+        // Never called: full_snapshot below sends snapshots as one stream.
+        Err(rpc_error(&Status::unimplemented("snapshots are sent whole")))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<TypeConfig>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+        let meta = SnapshotMetaRecord::from(&snapshot.meta);
+        let data = snapshot.snapshot.into_inner();
+        let deadline = patience(data.len() as u64);
+        let first = wire::SnapshotChunk {
+            vote: Some(vote.into()),
+            meta: Some(meta),
+            data: Vec::new(),
+            to: self.target,
+        };
+        let (peers, target) = (self.peers.clone(), self.target);
+        // The connection asks for the next chunk when the member has made room for it.
+        let rest = stream::iter((0..data.len()).step_by(CHUNK)).map(move |start| {
+            peers
+                .snapshots
+                .lock()
+                .insert(target, (start as u64, Instant::now()));
+            wire::SnapshotChunk {
+                data: data[start..data.len().min(start + CHUNK)].to_vec(),
+                ..Default::default()
+            }
+        });
+        let chunks = stream::iter([first]).chain(rest);
+        let failed = |status: &Status| match rpc_error::<Fatal<u64>>(status) {
+            RPCError::Unreachable(error) => StreamingError::Unreachable(error),
+            _ => StreamingError::Network(NetworkError::new(status)),
+        };
+        let mut client = self.peers.bulk(&self.member).map_err(|s| failed(&s))?;
+        let call = self.answer(deadline, client.install_snapshot(within(chunks, deadline)));
+        let reply = tokio::select! {
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            reply = call => reply.map_err(|s| failed(&s))?,
+        };
+        Ok(SnapshotResponse::new(reply.vote.into()))
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<u64>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<u64>, RpcError> {
+        let request = wire::VoteRequest {
+            vote: rpc.vote.into(),
+            last_log_id: rpc.last_log_id.map(Into::into),
+            is_handed_over: self.peers.asked_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
+            to: self.target,
+        };
+
+        let mut client = self.peers.raft(&self.member).map_err(|s| rpc_error(&s))?;
+        let reply = timely(patience(0), request, |request| client.vote(request)).await;
+        let reply = reply.map_err(|s| rpc_error(&s))?;
+        self.peers.note_answer(self.target);
+        let last_log_id = reply.last_log_id.map(Into::into);
+        Ok(VoteResponse::new(
+            Vote::from(reply.vote),
+            last_log_id,
+            reply.granted,
+        ))
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(BACKOFF))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_append_may_take_longer() {
+        assert_eq!(patience(0), SLOWEST_ANSWER);
+        assert!(patience(1 << 20) >= SLOWEST_ANSWER + Duration::from_secs(16));
+    }
+}

@@ -1,0 +1,323 @@
+//! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for a candidate that has
+//! this entry. Contains the notice "the disk of this manager was set back".
+//!
+//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had confirmed. Its vote could
+//! then elect a leader that never had those entries. So each manager learns the newest committed entry from a file outside its store,
+//! from the other managers and from the nodes (`recall.rs`).
+
+use std::path::{Path, PathBuf};
+
+use openraft::CommittedLeaderId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skep_common::{chain, disk};
+use tokio::sync::watch;
+
+use super::types::{LogId, Vote};
+use crate::ca::identity::{IdentityError, write_private};
+
+/// Name of the file, in the node's state directory: a restored store is noticed by it, a restored disk by the others only.
+pub const FILE: &str = "reached.json";
+
+/// What is known to be committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Known {
+    entry: Option<LogId>,
+    /// From nodes, who know no more than this of an entry.
+    index: u64,
+}
+
+impl Known {
+    pub fn hear(&mut self, entry: Option<LogId>) {
+        self.entry = self.entry.max(entry);
+    }
+
+    pub fn hear_index(&mut self, index: u64) {
+        self.index = self.index.max(index);
+    }
+
+    /// Whether a log with that end has all of it.
+    pub fn is_in(&self, last: Option<LogId>) -> bool {
+        last >= self.entry && last.map_or(0, |last| last.index) >= self.index
+    }
+
+    pub fn entry(&self) -> Option<LogId> {
+        self.entry
+    }
+
+    /// Index of the last entry.
+    pub fn index(&self) -> u64 {
+        self.entry.map_or(0, |entry| entry.index).max(self.index)
+    }
+}
+
+/// The file's content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Reached {
+    raft_id: u64,
+    /// Of the last entry that is known to be committed: term and Raft id of its leader, and its index.
+    term: u64,
+    leader: u64,
+    index: u64,
+    /// The index of the last committed entry that this manager had itself. Others may have told it of later entries.
+    own_index: u64,
+    /// Term and Raft id that this manager voted for last.
+    vote_term: u64,
+    vote_leader: u64,
+}
+
+/// This manager's data was older than what it had confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Setback {
+    /// Index of the last entry that it had confirmed.
+    pub had: u64,
+    /// Index of the last entry in its store.
+    pub has: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PastError {
+    #[error("encode how far this manager had been")]
+    Encode(#[source] serde_json::Error),
+    #[error("write down how far this manager had been")]
+    Write(#[source] IdentityError),
+}
+
+impl Setback {
+    /// For users. `last`: where the log ends now.
+    pub fn text(&self, last: Option<LogId>) -> String {
+        let (had, has) = (self.had, self.has);
+        let begin = format!(
+            "the disk of this manager was set back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
+        );
+        if last.is_some_and(|last| last.index >= had) {
+            format!("{begin}. It has copied the rest from the other managers")
+        } else {
+            format!("{begin}. It votes only for managers that have the rest, and copies it from them")
+        }
+    }
+}
+
+pub struct Past {
+    path: PathBuf,
+    raft_id: u64,
+    known: Mutex<Known>,
+    written: Mutex<Option<Reached>>,
+    /// Whether the others were asked since the start: before that, this manager votes for nobody.
+    has_asked: watch::Sender<bool>,
+    setback: watch::Sender<Option<Setback>>,
+}
+
+impl Past {
+    /// Reads the file beside the store in `directory`. One that is damaged is as good as none: the others are asked, too.
+    /// `forgets`: what was lost is given up (`--force-new-cluster`). Blocking.
+    pub fn open(directory: &Path, raft_id: u64, forgets: bool) -> Past {
+        let path = file_of(directory);
+        let written = match disk::read(&path) {
+            Ok(_) if forgets => None,
+            Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(
+                    path = %path.display(), error = %chain(&error),
+                    "cannot read how far this manager had been"
+                );
+                None
+            }
+        };
+        let mut known = Known::default();
+        // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
+        known.hear(
+            written
+                .map(|reached| log_id(&reached))
+                .filter(|id| *id != LogId::default()),
+        );
+        Past {
+            path,
+            raft_id,
+            known: Mutex::new(known),
+            written: Mutex::new(written),
+            has_asked: watch::Sender::new(false),
+            setback: watch::Sender::new(None),
+        }
+    }
+
+    /// What this manager voted for last, as the file has it.
+    pub fn vote(&self) -> Option<Vote> {
+        self.written
+            .lock()
+            .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
+    }
+
+    /// The newest committed entry, if the file shows that this manager had more than a log that ends with `last`. A manager that has
+    /// only lagged behind has lost nothing.
+    pub fn lost(&self, last: Option<LogId>) -> Option<LogId> {
+        let reached = (*self.written.lock())?;
+        let had_more = reached.own_index > last.map_or(0, |last| last.index);
+        self.known().entry.filter(|known| had_more && Some(*known) > last)
+    }
+
+    pub fn known(&self) -> Known {
+        *self.known.lock()
+    }
+
+    /// Somebody knows that this entry is committed.
+    pub fn hear(&self, entry: Option<LogId>) {
+        self.known.lock().hear(entry);
+    }
+
+    /// A node has seen the state at this index.
+    pub fn hear_index(&self, index: u64) {
+        self.known.lock().hear_index(index);
+    }
+
+    /// Whether one whose log ends there may lead, as far as this manager knows.
+    pub fn may_lead(&self, last: Option<LogId>) -> bool {
+        *self.has_asked.borrow() && self.known().is_in(last)
+    }
+
+    pub fn has_asked(&self) -> bool {
+        *self.has_asked.borrow()
+    }
+
+    pub fn finish_asking(&self) {
+        self.has_asked.send_replace(true);
+    }
+
+    pub fn setback(&self) -> watch::Receiver<Option<Setback>> {
+        self.setback.subscribe()
+    }
+
+    /// This manager had confirmed the entry `had` and has less. True when that is news.
+    pub fn note_setback(&self, had: LogId, has: Option<LogId>) -> bool {
+        self.hear(Some(had));
+        let setback = Setback {
+            had: had.index,
+            has: has.map_or(0, |last| last.index),
+        };
+        self.setback.send_if_modified(|noted| {
+            let is_new = noted.is_none();
+            noted.get_or_insert(setback);
+            is_new
+        })
+    }
+
+    /// Writes down what is known to be committed, with `entry`, which this manager has on disk, and what it voted for.
+    /// Blocking.
+    ///
+    /// # Errors
+    /// When the file cannot be written; the old one stays.
+    pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), PastError> {
+        self.hear(entry);
+        let known = self.known().entry.unwrap_or_default();
+        let mut written = self.written.lock();
+        let own_before = written.map_or(0, |reached| reached.own_index);
+        let reached = Reached {
+            raft_id: self.raft_id,
+            term: known.leader_id.term,
+            leader: known.leader_id.node_id,
+            index: known.index,
+            own_index: own_before.max(entry.map_or(0, |entry| entry.index)),
+            vote_term: vote.leader_id.term,
+            vote_leader: vote.leader_id.node_id,
+        };
+        if *written == Some(reached) {
+            return Ok(());
+        }
+        let bytes = serde_json::to_vec(&reached).map_err(PastError::Encode)?;
+        write_private(&self.path, &bytes).map_err(PastError::Write)?;
+        *written = Some(reached);
+        Ok(())
+    }
+}
+
+fn log_id(reached: &Reached) -> LogId {
+    LogId::new(
+        CommittedLeaderId::new(reached.term, reached.leader),
+        reached.index,
+    )
+}
+
+fn parse(path: &Path, bytes: &[u8]) -> Option<Reached> {
+    match serde_json::from_slice(bytes) {
+        Ok(reached) => Some(reached),
+        Err(error) => {
+            tracing::warn!(
+                path = %path.display(), error = %chain(&error),
+                "the file that says how far this manager had been is damaged"
+            );
+            None
+        }
+    }
+}
+
+/// The file that belongs to the store in `directory`.
+pub fn file_of(directory: &Path) -> PathBuf {
+    directory.with_file_name(FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+    }
+
+    #[test]
+    fn only_who_has_all_that_is_known_to_be_committed_may_lead() {
+        let mut known = Known::default();
+        assert!(known.is_in(None));
+        known.hear(id(2, 90));
+        known.hear(id(1, 95));
+        assert!(known.is_in(id(2, 90)) && known.is_in(id(3, 91)));
+        assert!(!known.is_in(id(2, 89)) && !known.is_in(None));
+        known.hear_index(92);
+        assert!(!known.is_in(id(3, 91)) && known.is_in(id(3, 92)));
+        assert_eq!(known.index(), 92);
+    }
+
+    #[test]
+    fn the_file_outlives_the_store_and_belongs_to_one_raft_id() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("raft");
+        let past = Past::open(&store, 2, false);
+        assert_eq!((past.vote(), past.known()), (None, Known::default()));
+        past.store(id(3, 7), &Vote::new(4, 1)).unwrap();
+        let again = Past::open(&store, 2, false);
+        assert_eq!(again.vote(), Some(Vote::new(4, 1)));
+        assert!(again.known().is_in(id(3, 7)) && !again.known().is_in(id(3, 6)));
+        assert_eq!(Past::open(&store, 3, false).known(), Known::default());
+        std::fs::write(file_of(&store), b"{").unwrap();
+        assert_eq!(Past::open(&store, 2, false).known(), Known::default());
+    }
+
+    #[test]
+    fn a_manager_that_has_only_heard_of_entries_has_not_lost_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("raft");
+        let past = Past::open(&store, 2, false);
+        past.hear(id(3, 52));
+        past.store(id(3, 49), &Vote::new(3, 1)).unwrap();
+        let again = Past::open(&store, 2, false);
+        assert!(!again.known().is_in(id(3, 49)));
+        assert_eq!(again.lost(id(3, 49)), None);
+        assert_eq!(again.lost(id(3, 48)), id(3, 52));
+    }
+
+    #[test]
+    fn nobody_is_voted_for_before_the_others_were_asked() {
+        let directory = tempfile::tempdir().unwrap();
+        let past = Past::open(&directory.path().join("raft"), 2, false);
+        assert!(!past.may_lead(id(9, 9)));
+        past.finish_asking();
+        assert!(past.may_lead(id(9, 9)));
+        assert!(past.note_setback(id(9, 12).unwrap(), id(9, 9)));
+        assert!(!past.note_setback(id(9, 10).unwrap(), id(9, 9)), "it was noted");
+        assert!(!past.may_lead(id(9, 11)) && past.may_lead(id(9, 12)));
+        let noted = past.setback().borrow().unwrap();
+        assert_eq!(noted, Setback { had: 12, has: 9 });
+        assert!(noted.text(id(9, 11)).contains("It votes only for"));
+        assert!(noted.text(id(9, 12)).contains("It has copied the rest"));
+    }
+}

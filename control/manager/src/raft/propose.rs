@@ -1,0 +1,412 @@
+//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has long been without a leader. Refuses
+//! a demotion that would lose the quorum. Contains errors such as "The swarm does not have a leader".
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::error::{CheckIsLeaderError, RaftError};
+use prost::Message;
+use skep_common::chain;
+use skep_model::Code;
+use skep_model::*;
+use skep_orchestrator::planted::{Bug, is_planted};
+use skep_orchestrator::refusal::refuse;
+use skep_orchestrator::{check, level};
+use tokio::time::{Instant, sleep};
+
+use super::batcher::{Batcher, Unanswered};
+use super::group::{Group, Leader};
+use super::hand_over::HandOver;
+use super::pulse::{Pulses, ROLL_CALL};
+use super::tickets::Tickets;
+use super::types::*;
+use crate::rpc::channel::within;
+use crate::rpc::wire::{Nothing, ProposeRequest};
+
+/// How long a request may take, the wait for a new leader included: as long as in Swarm (moby daemon/cluster,
+/// `swarmRequestTimeout`).
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Once there was no leader for so long, nobody begins to wait for one (swarmkit manager/state/raft, `lostQuorumTimeout`).
+const LONG_WITHOUT: Duration = Duration::from_secs(10);
+pub const RETRY: Duration = Duration::from_millis(50);
+
+/// What became of one try to write.
+enum Try {
+    Applied(Applied),
+    /// Nothing happened: the one asked does not lead, or was not reached.
+    NotThere,
+    /// The leader was lost before it answered: the command may be applied, or may be yet.
+    Unknown,
+}
+
+/// Swarm's texts.
+pub const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
+pub const LAST_MANAGER: &str = "attempting to demote the last manager of the swarm";
+
+/// Why a proposal or read was not answered.
+#[derive(Debug, thiserror::Error)]
+pub enum ControlError {
+    /// Apply refused it; nothing changed.
+    #[error("{}", .0.message)]
+    Refused(Refused),
+    #[error(
+        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
+    )]
+    NoLeader,
+    /// The outcome is unknown: it may still be applied.
+    #[error("the leader did not answer (after {0} ms): the change may still take effect")]
+    Timeout(u64),
+    #[error("this manager is shutting down")]
+    Stopped,
+    /// No manager in reach has all changes.
+    #[error("{0}")]
+    Behind(String),
+    /// It must not take part any more (`crate::raft::halt`).
+    #[error("the manager of this node has stopped: {0}")]
+    Halted(String),
+}
+
+/// The way into the Raft log, whoever leads.
+pub struct Proposer {
+    group: Arc<Group>,
+    pulses: Arc<Pulses>,
+    tickets: Tickets,
+    batcher: Arc<Batcher<Raft>>,
+    hand_over: HandOver,
+}
+
+impl Proposer {
+    pub fn new(group: Arc<Group>, pulses: Arc<Pulses>) -> Proposer {
+        Proposer {
+            batcher: Batcher::new(group.raft().clone()),
+            group,
+            pulses,
+            tickets: Tickets::default(),
+            hand_over: HandOver::default(),
+        }
+    }
+
+    pub fn group(&self) -> &Arc<Group> {
+        &self.group
+    }
+
+    /// Makes another manager the leader. Writes wait meanwhile. False: this manager does not lead, or nobody took over.
+    pub async fn hand_over(&self) -> bool {
+        self.hand_over.run(&self.group).await
+    }
+
+    /// Whether a successor was asked, and the hand-over has not ended yet.
+    pub fn is_yielding(&self) -> bool {
+        self.hand_over.is_yielding()
+    }
+
+    /// Commits a change through the leader, and waits until this manager has applied the change. Tries again until somebody answers:
+    /// the state knows the command by its ticket and applies it once
+    /// ([`skep_orchestrator::answers`]).
+    pub async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
+        self.propose_to(change, |_| true).await
+    }
+
+    /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails if another manager leads, because the
+    /// decision may be out of date: a leader that wakes from a pause still has the reports and the heartbeats of its term.
+    pub async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError> {
+        self.propose_to(change, |leader| leader.raft_id == self.group.raft_id())
+            .await
+    }
+
+    async fn propose_to(
+        &self,
+        change: Change,
+        may_write: impl Fn(&Leader) -> bool,
+    ) -> Result<Applied, ControlError> {
+        self.check_able()?;
+        check::change(&change).map_err(ControlError::Refused)?;
+        if level::check(&self.group.state().borrow(), &change).is_err() {
+            // The level may have risen, and this member not have heard of it.
+            self.barrier().await?;
+            level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
+        }
+        let waiting = self.tickets.draw();
+        let command = Command {
+            now: self.group.clock().now(),
+            change: Some(change),
+            ticket: Some(waiting.ticket),
+        };
+        let bytes = command.encode_to_vec();
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let mut may_be_applied = false;
+        loop {
+            let leader = self.wait_leader(deadline).await;
+            let leader = match leader
+                .and_then(|leader| Some(leader).filter(&may_write).ok_or(ControlError::NoLeader))
+            {
+                Err(_) if may_be_applied => return Err(unknown(deadline)),
+                found => found?,
+            };
+            match self.write_at(&leader, bytes.clone(), deadline).await? {
+                Try::Applied(applied) => {
+                    self.wait_applied(applied.index, deadline).await?;
+                    return match applied.refused {
+                        Some(refused) => Err(ControlError::Refused(refused)),
+                        None => Ok(applied),
+                    };
+                }
+                Try::NotThere => {}
+                Try::Unknown => may_be_applied = true,
+            }
+            if Instant::now() > deadline {
+                return Err(if may_be_applied {
+                    unknown(deadline)
+                } else {
+                    ControlError::NoLeader
+                });
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Waits until the local state holds everything that was committed before the call.
+    pub async fn barrier(&self) -> Result<(), ControlError> {
+        self.check_able()?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let leader = self.wait_leader(deadline).await?;
+            if let Some(index) = self.index_at(&leader, deadline).await? {
+                return self.wait_applied(index, deadline).await;
+            }
+            if Instant::now() > deadline {
+                return Err(ControlError::NoLeader);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Has the leader find out whether the swarm can go on without a manager.
+    ///
+    /// # Errors
+    /// The swarm cannot, or there is no leader.
+    pub async fn check_removal(&self, leaving: u64) -> Result<(), ControlError> {
+        self.check_able()?;
+        let refused = |text: &str| Err(ControlError::Refused(refuse(Code::FailedPrecondition, text)));
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while Instant::now() < deadline {
+            let voters: Vec<u64> = self.group.membership().voter_ids().collect();
+            if !voters.contains(&leaving) {
+                return Ok(());
+            }
+            if voters.len() == 1 {
+                return refused(LAST_MANAGER);
+            }
+            let leader = self.wait_leader(deadline).await?;
+            match self.present_at(&leader, leaving).await {
+                Some(present) if self.group.keeps_quorum(leaving, &present) => return Ok(()),
+                Some(_) => return refused(LOSS_OF_QUORUM),
+                None => sleep(RETRY).await,
+            }
+        }
+        Err(ControlError::NoLeader)
+    }
+
+    /// [`Pulses::present_for`] on the leader. `None`: the leader did not answer, or leads no more.
+    async fn present_at(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
+        if leader.raft_id == self.group.raft_id() {
+            let present = self.pulses.present_for(leaving).await;
+            return self.group.leads().then_some(present);
+        }
+        let (peers, leader) = (self.group.peers(), leader.member());
+        let reply = peers.health(&leader, Some(leaving), 2 * ROLL_CALL).await?;
+        reply.leads.then(|| reply.reachable.into_iter().collect())
+    }
+
+    /// What users should know of this manager though it runs.
+    pub fn notice(&self) -> Option<String> {
+        let setback = *self.group.history().past.setback().borrow();
+        let setback = setback.map(|setback| setback.text(self.group.history().last()));
+        self.missing_changes().or(setback)
+    }
+
+    /// An error says at once why there is no point in waiting for an answer.
+    fn check_able(&self) -> Result<(), ControlError> {
+        if let Some(reason) = self.group.halted().borrow().clone() {
+            return Err(ControlError::Halted(reason));
+        }
+        self.missing_changes()
+            .map_or(Ok(()), |missing| Err(ControlError::Behind(missing)))
+    }
+
+    /// Why managers in reach elect no leader though they may be enough: none of them has everything that is known to be committed.
+    fn missing_changes(&self) -> Option<String> {
+        let past = &self.group.history().past;
+        let (known, last) = (past.known(), self.group.history().last());
+        let is_behind = past.has_asked() && !known.is_in(last);
+        (is_behind && self.group.without_leader() > LONG_WITHOUT).then(|| {
+            format!(
+                "This manager hears no leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
+                 managers have no leader either, start the one that has the missing changes. If it will not return, run \
+                 `docker swarm init --force-new-cluster` here: the missing changes are then lost.",
+                known.index(),
+                last.map_or(0, |last| last.index)
+            )
+        })
+    }
+
+    /// Waits until this member has applied an index.
+    async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), ControlError> {
+        let mut state = self.group.state();
+        let reached = state.wait_for(|state| state.index >= index);
+        match tokio::time::timeout_at(deadline, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ControlError::Stopped),
+            Err(_) => Err(unknown(deadline)),
+        }
+    }
+
+    /// Commits an encoded command if this member leads; `None` if it does not, or is giving the lead away.
+    pub async fn write_here(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
+        let Some(_writing) = self.hand_over.allow_write() else {
+            return Ok(None);
+        };
+        match self.batcher.write(command).await {
+            Ok(answer) => Applied::decode(answer.as_slice()).map(Some).map_err(|error| {
+                tracing::error!(error = %chain(&error), "cannot decode the answer of apply");
+                ControlError::Timeout(0)
+            }),
+            Err(Unanswered::NotLeader) => Ok(None),
+            Err(Unanswered::Stopped) => Err(ControlError::Stopped),
+        }
+    }
+
+    /// The term in which this member leads, if answers to pulses can confirm the lead and all that earlier leaders committed is
+    /// applied here. Pulses confirm nothing once a successor was asked, because the successor answers them while it stands.
+    fn settled_term(&self) -> Option<u64> {
+        let term = {
+            let metrics = self.group.raft().metrics();
+            let metrics = metrics.borrow();
+            let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
+            let applied = metrics.last_applied?.leader_id.term;
+            (leads && applied == metrics.current_term).then_some(applied)?
+        };
+        let has_yielded = self.hand_over.has_yielded_in(term);
+        (!has_yielded && self.group.hearing().stays_with(term)).then_some(term)
+    }
+
+    /// The index that a read has to wait for, confirmed by a quorum, if this member leads; `None` if it does not.
+    pub async fn read_index_here(&self) -> Result<Option<u64>, ControlError> {
+        if self.is_yielding() {
+            return Ok(None);
+        }
+        if let Some(term) = self.settled_term() {
+            // Whatever was answered to anybody is applied here.
+            let index = self.group.state().borrow().index;
+            let is_confirmed = is_planted(Bug::StaleRead) || self.pulses.is_confirmed(term).await;
+            return Ok(is_confirmed.then_some(index));
+        }
+        match self.group.raft().get_read_log_id().await {
+            Ok((read, _)) => Ok(Some(read.map_or(0, |id| id.index))),
+            Err(RaftError::APIError(
+                CheckIsLeaderError::ForwardToLeader(_) | CheckIsLeaderError::QuorumNotEnough(_),
+            )) => Ok(None),
+            Err(RaftError::Fatal(_)) => Err(ControlError::Stopped),
+        }
+    }
+
+    /// Tries once, as long as that leader leads.
+    async fn write_at(
+        &self,
+        leader: &Leader,
+        command: Vec<u8>,
+        deadline: Instant,
+    ) -> Result<Try, ControlError> {
+        let mut known = self.group.leader();
+        let lost = known.wait_for(|now| now.as_ref().is_none_or(|now| now.raft_id != leader.raft_id));
+        tokio::select! {
+            outcome = self.write_by(leader, command, deadline) => outcome,
+            _ = lost => Ok(Try::Unknown),
+            () = tokio::time::sleep_until(deadline) => Err(unknown(deadline)),
+        }
+    }
+
+    async fn write_by(
+        &self,
+        leader: &Leader,
+        command: Vec<u8>,
+        deadline: Instant,
+    ) -> Result<Try, ControlError> {
+        if leader.raft_id == self.group.raft_id() {
+            let applied = self.write_here(command).await?;
+            return Ok(applied.map_or(Try::NotThere, Try::Applied));
+        }
+        let Ok(mut client) = self.group.peers().control(&leader.member()) else {
+            return Ok(Try::NotThere);
+        };
+        let left = deadline.saturating_duration_since(Instant::now());
+        match client.propose(within(ProposeRequest { command }, left)).await {
+            Ok(reply) => Ok(reply.into_inner().applied.map_or(Try::NotThere, Try::Applied)),
+            Err(status) if never_sent(&status) => Ok(Try::NotThere),
+            Err(_) => Ok(Try::Unknown),
+        }
+    }
+
+    async fn index_at(&self, leader: &Leader, deadline: Instant) -> Result<Option<u64>, ControlError> {
+        if leader.raft_id == self.group.raft_id() {
+            return tokio::time::timeout_at(deadline, self.read_index_here())
+                .await
+                .unwrap_or(Err(unknown(deadline)));
+        }
+        let Ok(mut client) = self.group.peers().control(&leader.member()) else {
+            return Ok(None);
+        };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let call = client.read_index(within(Nothing {}, left));
+        match tokio::time::timeout_at(deadline, call).await {
+            Ok(Ok(reply)) => Ok(reply.into_inner().index),
+            // A read may be asked for again.
+            Ok(Err(_)) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Waits for a leader until then, or not at all where there has been none for long. Fails as soon as this manager stops, for
+    /// example after a demotion: a stopped manager still names its last leader, and hears of no other.
+    pub async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
+        tokio::select! {
+            biased;
+            () = self.group.stopped() => self.check_able().and(Err(ControlError::Stopped)),
+            leader = self.next_leader(deadline) => leader,
+        }
+    }
+
+    async fn next_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
+        let mut leader = self.group.leader();
+        if let Some(leader) = &*leader.borrow() {
+            return Ok(leader.clone());
+        }
+        if self.group.without_leader() > LONG_WITHOUT {
+            return Err(ControlError::NoLeader);
+        }
+        let found = leader.wait_for(Option::is_some);
+        match tokio::time::timeout_at(deadline, found).await {
+            Ok(Ok(leader)) => leader.clone().ok_or(ControlError::NoLeader),
+            Ok(Err(_)) => Err(ControlError::Stopped),
+            Err(_) => Err(ControlError::NoLeader),
+        }
+    }
+}
+
+/// The outcome is not known; says how long the caller has waited.
+fn unknown(deadline: Instant) -> ControlError {
+    let left = deadline.saturating_duration_since(Instant::now());
+    ControlError::Timeout(REQUEST_TIMEOUT.saturating_sub(left).as_millis() as u64)
+}
+
+/// Whether a call failed before a byte of it left: the dial failed.
+fn never_sent(status: &tonic::Status) -> bool {
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        cause = error.source();
+    }
+    status.code() == tonic::Code::PermissionDenied
+}

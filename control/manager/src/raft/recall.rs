@@ -1,0 +1,155 @@
+//! Checks after a start whether this manager's disk was rolled back. The evidence comes from the other managers and from nodes.
+//! Decides how long the manager waits for answers before it votes, and when it stops with "its disk was set back". Also records the
+//! newest committed entry for the next start.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_common::chain;
+use skep_model::Seen;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::audit::{hash, tell};
+use super::group::Group;
+use super::propose::Proposer;
+use super::types::*;
+use crate::ca::proof;
+
+/// How long a member that does not answer is asked again, before this one votes without its word. Nodes look for a manager
+/// at least every two seconds, and say how far they have been.
+const PATIENCE: Duration = Duration::from_secs(3);
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(100);
+/// How often the newest committed entry is written down.
+const WRITE: Duration = Duration::from_secs(5);
+
+/// Keeps this member from going on with what it forgot. Runs for ever.
+pub async fn keep_past(group: Arc<Group>) {
+    tokio::join!(
+        recall(group.clone()),
+        keep_remembering(group.clone()),
+        hash(group.clone()),
+        tell(group),
+    );
+}
+
+/// Asks every other voter what is committed. Until then, this member votes for nobody.
+async fn recall(group: Arc<Group>) {
+    if group.history().last().is_none() {
+        // A new member has no past.
+        group.history().past.finish_asking();
+        return;
+    }
+    let Some(membership) = group.known_membership().await else {
+        return;
+    };
+    let end = Instant::now() + PATIENCE;
+    let own = group.raft_id();
+    let mut silent: BTreeMap<u64, Member> = membership
+        .voter_ids()
+        .filter(|id| *id != own)
+        .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
+        .collect();
+    while !silent.is_empty() && Instant::now() < end {
+        let asked = silent.iter().map(|(id, member)| ask(&group, *id, member));
+        for id in join_all(asked).await.into_iter().flatten() {
+            silent.remove(&id);
+        }
+        if !silent.is_empty() {
+            sleep(PAUSE).await;
+        }
+    }
+    group.history().past.finish_asking();
+    stop_if_lost(&group, &membership).await;
+}
+
+/// The member's Raft id, if it answered.
+async fn ask(group: &Group, raft_id: u64, member: &Member) -> Option<u64> {
+    let reply = group.peers().sound_out(member, ASK_TIMEOUT).await?;
+    group.history().past.hear(reply.committed.map(Into::into));
+    Some(raft_id)
+}
+
+/// The address of another member in reach that leads, or hears a leader that has a quorum. Also for a manager that has stopped.
+pub async fn led_elsewhere(group: &Group) -> Option<String> {
+    let membership = group.membership();
+    let others = membership.voter_ids().filter(|id| *id != group.raft_id());
+    let members: Vec<Member> = others
+        .filter_map(|id| membership.get_node(&id).cloned())
+        .collect();
+    let asked = members.iter().map(async |member| {
+        let reply = group.peers().sound_out(member, ASK_TIMEOUT).await?;
+        (reply.hears_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
+    });
+    join_all(asked).await.into_iter().flatten().next()
+}
+
+/// Writes down how far this member is, now and then.
+async fn keep_remembering(group: Arc<Group>) {
+    loop {
+        sleep(WRITE).await;
+        remember(&group).await;
+    }
+}
+
+/// One that is alone cannot copy what it has lost.
+async fn stop_if_lost(group: &Group, membership: &Membership) {
+    let (known, last) = (group.history().past.known(), group.history().last());
+    let is_alone = membership.voter_ids().eq([group.raft_id()]);
+    if is_alone && last.is_some() && !known.is_in(last) {
+        group.halt(format!(
+            "The data of this manager ends with entry {} of the swarm's log, but it had been at entry {}: its disk was set back. \
+             No other manager has the rest. To go on without it, run `docker swarm init --force-new-cluster` here.",
+            last.map_or(0, |last| last.index),
+            known.index(),
+        )).await;
+    }
+}
+
+/// Writes down how far this member is, as far as that is on its disk.
+pub async fn remember(group: &Arc<Group>) {
+    let group = group.clone();
+    let vote = group.raft().metrics().borrow().vote;
+    let store = move || {
+        let history = group.history();
+        let applied = history.lineage.borrow().last();
+        let safe = applied.filter(|applied| history.log.is_on_disk(applied.index));
+        history.past.store(safe, &vote)
+    };
+    match tokio::task::spawn_blocking(store).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(error = %chain(&error), "how far this manager is");
+        }
+        Err(error) => tracing::error!(error = %chain(&error), "how far this manager is"),
+    }
+}
+
+/// A node says how far the swarm was when it heard of it last. A leader that has less stops: nobody may build on what it
+/// has.
+pub async fn hear_node(proposer: &Proposer, node_id: &str, seen: &Seen) {
+    let group = proposer.group();
+    let state = group.state().borrow().clone();
+    let is_proof = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| proof::holds(&cluster.seen_key, seen));
+    if !is_proof {
+        return;
+    }
+    group.history().past.hear_index(seen.index);
+    // Confirmed by a quorum: an old leader knows less than the nodes, too, and soon hears of the new one.
+    if seen.index > state.index
+        && let Ok(Ok(Some(index))) = timeout(ASK_TIMEOUT, proposer.read_index_here()).await
+        && index < seen.index
+    {
+        group.halt(format!(
+            "Node {node_id} has worked by entry {} of the swarm's log, but the managers in reach have no more than {index}: the disk of \
+             one of them was set back. If a manager that is away has the rest, have the others leave, run \
+             `docker swarm init --force-new-cluster` there, and join them again. To go on without it, run it here.",
+            seen.index,
+        )).await;
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides when to take a Raft snapshot. A snapshot is due after `--snapshot-interval` entries (`docker swarm update`), or when the
+//! new entries are large. openraft then purges the older log. This file sets how many bytes of log are kept for slow managers.
+//! `timing.rs` sets how many entries are kept, and the default interval.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+
+use super::group::Group;
+use super::timing::SNAPSHOT_EVERY;
+
+const LOOK: Duration = Duration::from_secs(1);
+/// Entries of fewer bytes are never a reason for a snapshot.
+const SMALL_LOG: u64 = 16 << 20;
+
+/// How many bytes the log may have after the snapshot, and again before the snapshot's end. The limit grows with the
+/// snapshot: a large state is not written anew for every few changes, and a slow manager gets entries while they are
+/// less than a snapshot.
+fn byte_limit(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes.max(SMALL_LOG)
+}
+
+fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
+    applied.saturating_sub(snapshot) >= interval.max(1)
+}
+
+/// Runs until the Raft core stops.
+pub async fn snapshots(group: Arc<Group>) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let metrics = group.raft().metrics().borrow().clone();
+        if metrics.running_state.is_err() {
+            return;
+        }
+        let asked = group
+            .state()
+            .borrow()
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.spec.raft.snapshot_interval)
+            .filter(|interval| *interval != 0);
+        let interval = asked.unwrap_or(SNAPSHOT_EVERY);
+        let applied = metrics.last_applied.map_or(0, |id| id.index);
+        let snapshot = metrics.snapshot.map_or(0, |id| id.index);
+        let (log, limit) = (&group.history().log, byte_limit(group.history().snapshot_bytes()));
+        let since = log
+            .bytes_from(snapshot + 1)
+            .saturating_sub(log.bytes_from(applied + 1));
+        let trigger = group.raft().trigger();
+        let mut asked = Ok(());
+        if is_due(applied, snapshot, interval) || since >= limit {
+            asked = trigger.snapshot().await;
+        }
+        if let Some(index) = log.excess(snapshot, limit) {
+            asked = asked.and(trigger.purge_log(index).await);
+        }
+        if let Err(error) = asked {
+            tracing::warn!(error = %chain(&error), "cannot shorten the Raft log");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn due_after_the_interval_and_never_for_nothing() {
+        assert!(!is_due(0, 0, 0));
+        assert!(!is_due(9, 0, 10));
+        assert!(is_due(10, 0, 10));
+        assert!(!is_due(10, 10, 0));
+        assert!(is_due(11, 10, 0));
+        assert!(!is_due(5, 10, 3));
+    }
+}

@@ -1,0 +1,174 @@
+//! Opens a manager's Raft store: keys, log and snapshot. Distinguishes a damaged store from one that cannot be opened for another
+//! reason, such as a full disk.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft::ConfigError;
+use openraft::error::RaftError;
+use redb::DatabaseError;
+use skep_common::disk;
+
+use super::hearing::Hearing;
+use super::log::{LogError, LogStore, WAY_BACK};
+use super::machine::{Machine, MachineError};
+use super::past::Past;
+use super::seal::{SealError, Sealer};
+use super::types::*;
+use crate::ca::UnlockKey;
+
+/// File of the data keys, in a member's directory.
+pub const KEYS: &str = "raft.key";
+/// File of log and vote.
+pub const LOG: &str = "raft.redb";
+pub(super) const SNAPSHOT: &str = "raft.snapshot";
+
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    #[error(transparent)]
+    Seal(#[from] SealError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Machine(#[from] MachineError),
+    #[error("the Raft store in {path} is damaged. {}", WAY_BACK)]
+    Damaged { path: PathBuf, source: Box<GroupError> },
+    #[error("write the restored Raft store")]
+    Seed(#[source] Box<StorageError>),
+    #[error("configure Raft")]
+    Config(#[source] Box<ConfigError>),
+    #[error("the Raft core does not run")]
+    Stopped(#[source] Box<openraft::error::Fatal<u64>>),
+    #[error("found the Raft group")]
+    Found(#[source] Box<RaftError<u64, openraft::error::InitializeError<u64, Member>>>),
+    #[error("the task that opens the Raft log failed")]
+    Task(#[source] tokio::task::JoinError),
+}
+
+/// How a member's store is opened.
+#[derive(Clone, Debug)]
+pub struct Store {
+    /// The newest level that this manager knows ([`skep_orchestrator::level`]).
+    pub newest_level: u32,
+    /// The log has to be there already.
+    pub must_exist: bool,
+    /// Opens the data keys where managers are locked.
+    pub unlock: Option<UnlockKey>,
+    /// `host:port`: this member goes on without the others (`--force-new-cluster`).
+    pub alone_at: Option<String>,
+}
+
+impl Store {
+    /// That of a manager which is new.
+    pub fn new(newest_level: u32) -> Store {
+        Store {
+            newest_level,
+            must_exist: false,
+            unlock: None,
+            alone_at: None,
+        }
+    }
+
+    /// Opens the store in `directory`. Fails if the store is locked, damaged or not complete.
+    pub(crate) async fn open(
+        self,
+        directory: &Path,
+        cluster_id: &str,
+        node_id: &str,
+        raft_id: u64,
+    ) -> Result<Opened, GroupError> {
+        let (directory, cluster_id, own) = (
+            directory.to_path_buf(),
+            cluster_id.to_string(),
+            node_id.to_string(),
+        );
+        let whole = directory.clone();
+        let opening = move || -> Result<Opened, GroupError> {
+            let unlock = self.unlock.as_ref();
+            let (keys, path) = (directory.join(KEYS), directory.join(LOG));
+            if (self.must_exist || self.alone_at.is_some()) && !disk::exists(&keys) {
+                return Err(LogError::Missing { path: keys }.into());
+            }
+            let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &own, unlock)?);
+            let mut log = match &self.alone_at {
+                Some(_) => LogStore::open_released(&path, &sealer)?,
+                None => LogStore::open(&path, sealer.clone(), self.must_exist)?,
+            };
+            let snapshot = directory.join(SNAPSHOT);
+            let machine = Machine::open(&snapshot, sealer, self.newest_level, log.halt())?;
+            let snapshot_end = *machine.snapshot_end().borrow();
+            if log.purged()? > snapshot_end {
+                return Err(LogError::Missing { path: snapshot }.into());
+            }
+            if let Some(snapshot_end) = snapshot_end {
+                log.catch_up_with(snapshot_end)?;
+            }
+            log.purge_behind(machine.snapshot_end());
+            let past = Past::open(&directory, raft_id, self.alone_at.is_some());
+            if let Some(address) = self.alone_at {
+                let member = Member {
+                    node_id: own,
+                    address,
+                };
+                log.go_on_alone(raft_id, member)?;
+            }
+            log.step_down(raft_id, past.vote())?;
+            let hearing = Hearing::after_start(log.vote()?);
+            Ok((log, machine, past, hearing))
+        };
+        let opened = tokio::task::spawn_blocking(opening).await;
+        let opened = opened.map_err(GroupError::Task).flatten();
+        opened.map_err(|error| explain(&whole, error))
+    }
+}
+
+type Opened = (LogStore, Machine, Past, Hearing);
+
+/// Says that the store in a directory is damaged, if that is what the error means.
+fn explain(directory: &Path, error: GroupError) -> GroupError {
+    if is_damage(&error) {
+        GroupError::Damaged {
+            path: directory.to_path_buf(),
+            source: Box::new(error),
+        }
+    } else {
+        error
+    }
+}
+
+fn is_damage(error: &GroupError) -> bool {
+    match error {
+        GroupError::Seal(error)
+        | GroupError::Log(LogError::Seal(error))
+        | GroupError::Machine(MachineError::Seal(error)) => {
+            matches!(error, SealError::MalformedKeys { .. } | SealError::Damaged { .. })
+        }
+        GroupError::Log(error) => match error {
+            LogError::Open { source, .. } => match source {
+                DatabaseError::Storage(redb::StorageError::Corrupted(_)) => true,
+                DatabaseError::Storage(redb::StorageError::Io(error)) => is_cut(error),
+                _ => false,
+            },
+            LogError::Database { source, .. } => match &**source {
+                redb::Error::Corrupted(_) => true,
+                redb::Error::Io(error) => is_cut(error),
+                _ => false,
+            },
+            LogError::Hole { .. } | LogError::Decode { .. } => true,
+            _ => false,
+        },
+        GroupError::Machine(error) => matches!(error, MachineError::Record(_) | MachineError::State(_)),
+        // A debug build of redb panics where others return an error.
+        GroupError::Task(error) => error.is_panic(),
+        _ => false,
+    }
+}
+
+/// redb says so of a file with another beginning or length than its own.
+fn is_cut(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,287 @@
+//! Crashes a manager's store at every write, and lets every write fail, on a simulated disk. The store must recover, and must keep
+//! everything that it has acknowledged. Seed 0 runs a script, and the other seeds run random operations. See `docs/testing.md`.
+
+mod driver;
+mod oracle;
+
+use skep_common::disk;
+use skep_sim::{Bug, Chance, Crash, Failure, Fault, Image, SimDisk, search};
+
+use driver::Op::*;
+use driver::Op::{self};
+use driver::{Driver, Stop};
+use oracle::{Content, Leaders, Life};
+
+/// Has every operation. A snapshot from the leader overtakes an own snapshot, and replaces entries of a higher term.
+const SCRIPT: &[Op] = &[
+    Vote,
+    Remember,
+    Append,
+    Commit,
+    BeginSnapshot,
+    Vote,
+    Append,
+    InstallAhead,
+    FinishSnapshot,
+    Append,
+    Truncate,
+    Append,
+    Commit,
+    Remember,
+    BeginSnapshot,
+    FinishSnapshot,
+    Purge,
+    Append,
+    InstallInside,
+];
+
+/// The number of crash points that were checked, or what went wrong.
+type Outcome = Result<u64, String>;
+
+/// `count` is the number of random operations.
+fn operations(seed: u64, count: usize, chance: &mut Chance) -> Vec<Op> {
+    match seed {
+        0 => SCRIPT.to_vec(),
+        _ => (0..count).map(|_| *chance.pick(SCRIPT)).collect(),
+    }
+}
+
+fn first_life(bug: Option<Bug>) -> Life {
+    Life::new(Image::with_bug(bug), vec![Content::default()])
+}
+
+/// Starts the store, runs the operations, and closes the store. Only a failed write excuses an error.
+async fn live(life: &mut Life, leaders: &mut Leaders, ops: &[Op], chance: &mut Chance) -> Result<(), String> {
+    let outcome = match Driver::start(life, leaders).await {
+        Ok(_) if ops.is_empty() => Ok(()),
+        Ok(mut driver) => driver.run(ops, chance).await,
+        Err(stop) => Err(stop),
+    };
+    match outcome {
+        Ok(()) => Ok(()),
+        Err(Stop::Failed(text)) if !life.disk.failed().is_empty() && names_the_failure(&text) => Ok(()),
+        Err(Stop::Failed(text) | Stop::Wrong(text)) => Err(text),
+    }
+}
+
+/// A disk that fails must not be reported as a store that is damaged or incomplete: the user would give the store up.
+fn names_the_failure(text: &str) -> bool {
+    !text.contains("damaged") && !text.contains("missing")
+}
+
+/// Crashes after so many steps, and starts again. Returns the life of that start.
+async fn recover(
+    life: &Life,
+    steps: usize,
+    crash: Crash,
+    leaders: &mut Leaders,
+    chance: &mut Chance,
+) -> Result<Life, String> {
+    let mut next = life.crash(steps, crash, chance);
+    let outcome = live(&mut next, leaders, &[], chance).await;
+    outcome.map_err(|text| format!("{crash:?} after step {steps} of {}: {text}", life.disk.steps()))?;
+    Ok(next)
+}
+
+/// Crashes at every step of a life, and sometimes again during the recovery. Without `kinds`, each step gets one random crash.
+async fn crash_everywhere(
+    life: &Life,
+    kinds: &[Crash],
+    leaders: &mut Leaders,
+    chance: &mut Chance,
+) -> Outcome {
+    let mut points = 0;
+    for steps in 0..=life.disk.steps() {
+        let random = [Crash::random(chance)];
+        for &crash in if kinds.is_empty() { &random[..] } else { kinds } {
+            let recovery = recover(life, steps, crash, leaders, chance).await?;
+            points += 1;
+            let (again, kind) = match crash {
+                // The recovery has seen data that only the page cache held.
+                Crash::Killed => (recovery.disk.steps(), Crash::Dropped),
+                _ if chance.one_in(3) => (chance.below(recovery.disk.steps()), Crash::random(chance)),
+                _ => continue,
+            };
+            let second = recover(&recovery, again, kind, leaders, chance).await;
+            second.map_err(|text| format!("{crash:?} after step {steps}, and then {text}"))?;
+            points += 1;
+        }
+    }
+    Ok(points)
+}
+
+/// A random seed has three lives. Each life begins with what a crash or a failed write has left of the life before.
+async fn crashes(seed: u64, bug: Option<Bug>) -> Outcome {
+    let (mut chance, mut leaders) = (Chance::new(seed), Leaders::default());
+    let (mut life, mut points) = (first_life(bug), 0);
+    let kinds: &[Crash] = match (seed, bug) {
+        (0, None) => &[Crash::Killed, Crash::Dropped, Crash::Torn],
+        // One kind is enough to show a planted bug, and saves time.
+        (0, Some(Bug::LogNotSynced)) => &[Crash::Torn],
+        (0, Some(_)) => &[Crash::Killed],
+        _ => &[],
+    };
+    for number in 1..=if seed == 0 { 1 } else { 3 } {
+        let ops = operations(seed, 12, &mut chance);
+        if seed != 0 && chance.one_in(3) {
+            life.disk.fail(Fault {
+                failure: *chance.pick(&[Failure::Full, Failure::Broken]),
+                after: chance.below(100),
+                path: "",
+            });
+        }
+        let place = |text| format!("life {number} with {ops:?}: {text}");
+        live(&mut life, &mut leaders, &ops, &mut chance)
+            .await
+            .map_err(place)?;
+        points += crash_everywhere(&life, kinds, &mut leaders, &mut chance)
+            .await
+            .map_err(place)?;
+        let steps = life.disk.steps();
+        life = match life.disk.failed().is_empty() {
+            true => life.crash(
+                steps - chance.below(steps / 2),
+                Crash::random(&mut chance),
+                &mut chance,
+            ),
+            false => life.crash(steps, Crash::Killed, &mut chance),
+        };
+    }
+    Ok(points)
+}
+
+/// Runs the same operations once for each step, and lets that step fail. The manager starts again without a reboot, as the agent does
+/// when the disk works again. Then the manager writes, and the power fails.
+async fn errors(seed: u64, bug: Option<Bug>) -> Outcome {
+    let ops = operations(seed, 12, &mut Chance::new(seed));
+    let mut points = 0;
+    for after in 0.. {
+        for failure in [Failure::Full, Failure::Broken] {
+            let (mut life, mut leaders, mut chance) =
+                (first_life(bug), Leaders::default(), Chance::new(!seed));
+            life.disk.fail(Fault {
+                failure,
+                after,
+                path: "",
+            });
+            let place = |text| format!("{failure:?} after step {after} of {ops:?}: {text}");
+            live(&mut life, &mut leaders, &ops, &mut chance)
+                .await
+                .map_err(place)?;
+            let steps = life.disk.steps();
+            if steps <= after {
+                return Ok(points);
+            }
+            let mut next = life.crash(steps, Crash::Killed, &mut chance);
+            live(&mut next, &mut leaders, &[Vote], &mut chance)
+                .await
+                .map_err(place)?;
+            let cut = recover(
+                &next,
+                next.disk.steps(),
+                Crash::Dropped,
+                &mut leaders,
+                &mut chance,
+            )
+            .await;
+            cut.map_err(place)?;
+            points += 1;
+        }
+    }
+    Ok(points)
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(work)
+}
+
+fn points(outcome: Outcome) -> u64 {
+    outcome.unwrap_or_else(|text| panic!("{text}"))
+}
+
+#[test]
+fn search_disks_store() {
+    search("disks", "store", 0..4, |seed| {
+        points(block_on(crashes(seed, None)))
+    });
+}
+
+#[test]
+fn search_disks_errors() {
+    search("disks", "errors", 0..1, |seed| {
+        points(block_on(errors(seed, None)))
+    });
+}
+
+/// Flips a bit in one page after the other, on the disk of a manager that lost its power after an append.
+async fn damage(bug: Option<Bug>) -> Outcome {
+    let (mut life, mut leaders, mut chance) = (first_life(bug), Leaders::default(), Chance::new(1));
+    let sim = life.disk.clone();
+    let mut driver = Driver::start(&mut life, &mut leaders).await.ok().unwrap();
+    assert!(driver.run(&[Vote, Append, Append], &mut chance).await.is_ok());
+    let steps = sim.steps();
+    drop(driver);
+    let path = |sim: &SimDisk| sim.root().join("raft").join(super::LOG);
+    let whole = disk::read(&path(&life.crash(steps, Crash::Dropped, &mut chance).disk)).unwrap();
+    let mut refusals = 0;
+    // The first page holds redb's header.
+    for (number, page) in whole.chunks(4096).enumerate().skip(1) {
+        if page[0] == 0 {
+            continue;
+        }
+        let (mut next, mut bytes) = (life.crash(steps, Crash::Dropped, &mut chance), whole.clone());
+        bytes[number * 4096 + 20] ^= 1;
+        disk::replace(&path(&next.disk), &bytes).unwrap();
+        match Driver::start(&mut next, &mut leaders).await {
+            Ok(_) => {}
+            Err(Stop::Failed(text)) if text.contains("is damaged") => refusals += 1,
+            Err(Stop::Failed(text) | Stop::Wrong(text)) => return Err(format!("page {number}: {text}")),
+        }
+    }
+    Ok(refusals)
+}
+
+#[test]
+fn damage_to_the_last_commit_is_noticed_only_with_two_phases() {
+    assert!(points(block_on(damage(None))) > 0);
+    let found = block_on(damage(Some(Bug::OnePhaseCommit))).unwrap_err();
+    assert!(found.contains("the log has lost"), "{found}");
+}
+
+/// The planted bugs, each with what the search must say about it.
+const PLANTED: [(Bug, &[&str]); 9] = [
+    (Bug::LogNotSynced, &["forgotten", "has lost", "damaged"]),
+    (Bug::FileNotSynced, &["damaged", "gone back"]),
+    (Bug::FolderNotSynced, &["missing", "wrong one", "gone back"]),
+    (Bug::VoteNotStored, &["the vote is forgotten"]),
+    (Bug::OnePhaseCommit, &["forgotten", "has lost", "damaged"]),
+    (Bug::PurgeDoesNotWait, &["raft.snapshot is missing"]),
+    (Bug::OldSnapshotWins, &["raft.snapshot is missing", "wrong one"]),
+    (Bug::GapAfterSnapshot, &["the log ends before the snapshot"]),
+    (Bug::StartDoesNotSync, &["missing", "wrong one"]),
+];
+
+fn find_planted_bugs(seeds: std::ops::Range<u64>) {
+    for (bug, words) in PLANTED {
+        let run = |seed| match bug {
+            Bug::OnePhaseCommit => block_on(errors(seed, Some(bug))),
+            _ => block_on(crashes(seed, Some(bug))),
+        };
+        let found = seeds.clone().find_map(|seed| Some((seed, run(seed).err()?)));
+        let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        println!("{bug:?}: found by seed {seed}: {}", text.lines().next().unwrap());
+        assert!(words.iter().any(|word| text.contains(word)), "{bug:?}: {text}");
+    }
+}
+
+#[test]
+fn the_search_finds_each_planted_bug() {
+    find_planted_bugs(0..50);
+}
+
+#[test]
+#[ignore = "measures the search, and takes a minute"]
+fn random_operations_find_each_planted_bug() {
+    find_planted_bugs(1..500);
+}

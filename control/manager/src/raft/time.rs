@@ -1,0 +1,34 @@
+//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `swarm/src/core/clock.rs` decide which time to
+//! use. Managers follow the majority, so one wrong clock cannot expire certificates or delay tasks, even if it is the leader's clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_model::Timestamp;
+
+use super::group::Group;
+
+const PERIOD: Duration = Duration::from_secs(10);
+/// While no other manager answers.
+const FIRST: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keeps [`Group::clock`] right. Runs for ever.
+pub async fn keep_time(group: Arc<Group>) {
+    loop {
+        let membership = group.membership();
+        let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
+        // One that is about to join knows no members.
+        let is_alone = others.is_empty() && !own.is_empty();
+        let ask = |member| group.peers().health(member, None, ANSWER_TIMEOUT);
+        let replies = join_all(others.iter().map(|(_, member)| ask(member))).await;
+        let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();
+        if clocks.is_empty() && !is_alone {
+            tokio::time::sleep(FIRST).await;
+            continue;
+        }
+        group.clock().hear(clocks);
+        tokio::time::sleep(PERIOD).await;
+    }
+}

@@ -1,0 +1,58 @@
+//! openraft's type parameters: a command, its answer, and a member of the Raft group. `record.rs` encodes them.
+
+use std::io::Cursor;
+
+use openraft::{Entry, EntryPayload};
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use super::runtime::Runtime;
+
+/// One or several encoded commands (`batch.rs`). They are kept as bytes, so that the log stores and sends what was proposed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal(pub Vec<u8>);
+
+/// An encoded [`skep_model::Applied`] for each command of an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer(pub Vec<Vec<u8>>);
+
+/// A member of the Raft group. Its tags are stored, and never change.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct Member {
+    /// CN of its certificate: a connection to anyone else is refused.
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    /// `host:port`.
+    #[prost(string, tag = "2")]
+    pub address: String,
+}
+
+openraft::declare_raft_types!(
+    /// Skep's instance of openraft.
+    pub TypeConfig:
+        D = Proposal,
+        R = Answer,
+        NodeId = u64,
+        Node = Member,
+        Entry = Entry<TypeConfig>,
+        SnapshotData = Cursor<Vec<u8>>,
+        AsyncRuntime = Runtime,
+);
+
+/// The bytes of an entry's command. Other entries are small, and count as empty.
+pub fn entry_bytes(entry: &LogEntry) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len() as u64,
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
+pub type Raft = openraft::Raft<TypeConfig>;
+pub type LogId = openraft::LogId<u64>;
+pub type Vote = openraft::Vote<u64>;
+pub type LogEntry = Entry<TypeConfig>;
+pub type Membership = openraft::Membership<u64, Member>;
+pub type StoredMembership = openraft::StoredMembership<u64, Member>;
+pub type SnapshotMeta = openraft::SnapshotMeta<u64, Member>;
+pub type StorageError = openraft::StorageError<u64>;
+pub type StorageIoError = openraft::StorageIOError<u64>;

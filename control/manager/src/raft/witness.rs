@@ -1,0 +1,81 @@
+//! Lets the simulation look into each manager of its process, from the manager's start on (`docs/testing.md`).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock, Weak};
+
+use skep_orchestrator::state::ClusterState;
+
+use super::propose::Proposer;
+
+static OBSERVER: OnceLock<fn(Witness)> = OnceLock::new();
+
+/// For tests: from now on, `observer` is called for each manager that starts. Only the first call has an effect.
+pub fn observe(observer: fn(Witness)) {
+    OBSERVER.get_or_init(|| observer);
+}
+
+pub(crate) fn announce(proposer: &Arc<Proposer>) {
+    if let Some(observer) = OBSERVER.get() {
+        observer(Witness(Arc::downgrade(proposer)));
+    }
+}
+
+/// A handle to a manager that does not keep the manager alive.
+#[derive(Clone)]
+pub struct Witness(Weak<Proposer>);
+
+/// A manager at one moment.
+#[derive(Clone)]
+pub struct Sight {
+    pub raft_id: u64,
+    pub term: u64,
+    /// The manager leads, and has committed an entry in its term.
+    pub leads: bool,
+    /// The manager has asked a successor to lead, and that hand-over has not ended.
+    pub is_yielding: bool,
+    /// The index of the last entry in the manager's log.
+    pub last: u64,
+    /// Term and index of the entry that names the members.
+    pub members_at: (u64, u64),
+    pub voters: BTreeSet<u64>,
+    pub learners: BTreeSet<u64>,
+    pub state: Arc<ClusterState>,
+    /// The manager has noticed that it lost entries.
+    pub is_set_back: bool,
+    pub halted: Option<String>,
+}
+
+impl Witness {
+    /// `None`: the manager is gone.
+    pub fn look(&self) -> Option<Sight> {
+        let proposer = self.0.upgrade()?;
+        let group = proposer.group();
+        let metrics = group.raft().metrics();
+        let metrics = metrics.borrow();
+        let members = &metrics.membership_config;
+        let applied_term = metrics.last_applied.map(|id| id.leader_id.term);
+        Some(Sight {
+            raft_id: group.raft_id(),
+            term: metrics.current_term,
+            leads: metrics.state.is_leader() && applied_term == Some(metrics.current_term),
+            is_yielding: proposer.is_yielding(),
+            last: group.history().last().map_or(0, |id| id.index),
+            members_at: members
+                .log_id()
+                .map_or((0, 0), |id| (id.leader_id.term, id.index)),
+            voters: members.voter_ids().collect(),
+            learners: members.membership().learner_ids().collect(),
+            state: group.state().borrow().clone(),
+            is_set_back: group.history().past.setback().borrow().is_some(),
+            halted: group.halted().borrow().clone(),
+        })
+    }
+
+    /// Drops all entries that the snapshot holds, so that a manager that lags behind needs the snapshot. False: the manager is gone.
+    pub async fn purge(&self) -> bool {
+        let Some(raft) = self.0.upgrade().map(|proposer| proposer.group().raft().clone()) else {
+            return false;
+        };
+        raft.trigger().purge_log(u64::MAX).await.is_ok()
+    }
+}

@@ -1,0 +1,321 @@
+//! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the errors "did not answer in
+//! time" and "is not a manager of this swarm". `server/port.rs` accepts the connections.
+//!
+//! Channels connect by themselves, with this node's certificate, and accept only the manager that is called.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use skep_model::{CertNames, Managers, Roster};
+use skep_orchestrator::trust::Denied;
+use skep_orchestrator::trust::check_manager;
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use super::gate::{Closable, Gate, LastRead, Peer};
+use super::moves::Moves;
+use super::tls::{self, TlsError};
+use crate::ca::Identity;
+use crate::clock::Clock;
+
+/// TCP and TLS handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A peer that is gone without a word is noticed after the sum of both.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
+/// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/silence.rs`).
+pub const PATIENCE: Duration = Duration::from_secs(20);
+
+/// DNS name in every manager's certificate.
+pub const ANY_MANAGER: &str = "swarm-manager";
+
+#[derive(Debug, thiserror::Error)]
+#[error("{address} is not host:port")]
+pub struct ChannelError {
+    address: String,
+    source: tonic::transport::Error,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("connect to {address}")]
+    Connect { address: String, source: std::io::Error },
+    #[error("TLS handshake with {address}")]
+    Handshake { address: String, source: std::io::Error },
+    #[error("{name} is not a server name")]
+    Name {
+        name: String,
+        source: rustls::pki_types::InvalidDnsNameError,
+    },
+    #[error("{address} did not answer in time")]
+    Timeout { address: String },
+    #[error("{address} is not a manager of this swarm, as far as this node knows")]
+    Manager { address: String, source: Denied },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// What a member shows, and whom it believes.
+#[derive(Clone)]
+pub struct Credentials {
+    /// Read at every dial, so that a renewed one is used.
+    pub identity: watch::Receiver<Identity>,
+    /// Behind NAT: the advertised and the local `host:port` of this node's manager. Many routers do not let a host connect to its own
+    /// public address.
+    pub own_manager: Option<(String, String)>,
+    pub managers: watch::Receiver<Managers>,
+    pub clock: Clock,
+}
+
+#[derive(Clone)]
+pub enum Trust {
+    Member(Credentials),
+    /// A joining node that has the root.
+    Pinned(Arc<ClientConfig>, Clock),
+    /// A joining node that has nothing: see [`tls::unverified`].
+    Anyone(Arc<ClientConfig>),
+}
+
+impl Trust {
+    /// Returns the address to dial for the manager that advertises `address`.
+    fn dial_address<'a>(&'a self, address: &'a str) -> &'a str {
+        match self {
+            Trust::Member(Credentials {
+                own_manager: Some((advertised, local)),
+                ..
+            }) if advertised == address => local,
+            _ => address,
+        }
+    }
+
+    fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        match self {
+            Trust::Member(credentials) => tls::member(&credentials.identity.borrow()).map(Arc::new),
+            Trust::Pinned(config, _) | Trust::Anyone(config) => Ok(config.clone()),
+        }
+    }
+
+    /// Whether to take the other end for a manager. Certificates outlive what they say: an address that a node was once told may
+    /// be that of a manager which is none any more.
+    fn takes(&self, names: Option<&CertNames>) -> Result<(), Denied> {
+        let (roster, clock) = match self {
+            Trust::Member(credentials) => (credentials.managers.borrow().roster.clone(), &credentials.clock),
+            Trust::Pinned(_, clock) => (Roster::default(), clock),
+            Trust::Anyone(_) => return Ok(()),
+        };
+        check_manager(&roster, names.ok_or(Denied::NoManager)?, clock.now_s())
+    }
+}
+
+/// What a channel carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Calls,
+    /// Messages of any size, which HTTP/2's own pings would have to wait behind. Its user must notice by other means that the other
+    /// end is gone.
+    Bulk,
+    /// Pulses between managers: a thread of their own serves them ([`crate::raft::pulse`]).
+    Pulses,
+    /// A node's session. If the manager's host is gone, the connection ends as quickly as any other. But it waits for a slow manager.
+    Session,
+}
+
+/// Makes channels.
+#[derive(Clone)]
+pub struct Dialer {
+    trust: Trust,
+    gate: Arc<Gate>,
+    kind: Kind,
+    moves: Arc<Moves>,
+    last_read: Option<LastRead>,
+}
+
+impl Dialer {
+    pub fn new(trust: Trust, gate: Arc<Gate>) -> Dialer {
+        Dialer {
+            trust,
+            gate,
+            kind: Kind::Calls,
+            moves: Arc::default(),
+            last_read: None,
+        }
+    }
+
+    /// For the manager at `address`.
+    pub fn of_manager_at(self, address: &str) -> Dialer {
+        Dialer {
+            moves: Arc::new(Moves::new(address)),
+            ..self
+        }
+    }
+
+    /// Shared by all clones.
+    pub fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    pub fn of_kind(&self, kind: Kind) -> Dialer {
+        Dialer { kind, ..self.clone() }
+    }
+
+    /// For a node's session. The connections note their reads in `last_read`.
+    pub fn of_session(&self, last_read: &LastRead) -> Dialer {
+        Dialer {
+            last_read: Some(last_read.clone()),
+            ..self.of_kind(Kind::Session)
+        }
+    }
+
+    /// A channel to `host:port` that dials when it is first used and again whenever it broke. `name` is what the
+    /// certificate of the other end must say: a node id or [`ANY_MANAGER`]. Fails only if the address is
+    /// malformed, since nothing is dialled yet.
+    pub fn channel(&self, address: &str, name: &str) -> Result<Channel, ChannelError> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|source| ChannelError {
+            address: address.to_string(),
+            source,
+        })?;
+        let endpoint = match self.kind {
+            Kind::Bulk => endpoint,
+            Kind::Calls | Kind::Pulses | Kind::Session => endpoint
+                .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+                .keep_alive_timeout(self.patience(KEEPALIVE_TIMEOUT))
+                .keep_alive_while_idle(true),
+        };
+        let (dialer, address, name) = (self.clone(), address.to_string(), name.to_string());
+        let connector = tower::service_fn(move |_: Uri| {
+            let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
+            async move { dialer.dial(&address, &name).await.map(TokioIo::new) }
+        });
+        Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    /// How long to wait for the process at the other end: [`PATIENCE`] for a session, and `usual` for other channels.
+    fn patience(&self, usual: Duration) -> Duration {
+        if self.kind == Kind::Session {
+            PATIENCE
+        } else {
+            usual
+        }
+    }
+
+    async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
+        let token = self.gate.token();
+        let address = self.moves.follow(name, address);
+        let address = self.trust.dial_address(&address);
+        let is_any = name == ANY_MANAGER;
+        let name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
+            name: name.to_string(),
+            source,
+        })?;
+        let late = |_| DialError::Timeout {
+            address: address.to_string(),
+        };
+        let connecting = async {
+            let failed = |source| DialError::Connect {
+                address: address.to_string(),
+                source,
+            };
+            let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+            let stream = stream.map_err(late)?.map_err(failed)?;
+            stream.set_nodelay(true).map_err(failed)?;
+            if self.kind == Kind::Session {
+                limit_unacknowledged(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
+            }
+            let mut config = self.trust.config()?;
+            if self.kind == Kind::Pulses {
+                Arc::make_mut(&mut config).alpn_protocols = vec![tls::PULSES.to_vec()];
+            }
+            let connector = TlsConnector::from(config);
+            connector
+                .connect(name, stream)
+                .await
+                .map_err(|source| DialError::Handshake {
+                    address: address.to_string(),
+                    source,
+                })
+        };
+        let connecting = run_until(token.clone(), address, connecting);
+        let stream = tokio::time::timeout(self.patience(CONNECT_TIMEOUT), connecting).await;
+        let stream = stream.map_err(late)??;
+        if is_any {
+            let names = tls::names_of(stream.get_ref().1.peer_certificates());
+            self.trust
+                .takes(names.as_ref())
+                .map_err(|source| DialError::Manager {
+                    address: address.to_string(),
+                    source,
+                })?;
+        }
+        Ok(Closable::new(stream, token, Peer::default()).noting(self.last_read.clone()))
+    }
+}
+
+/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel
+/// acknowledges however busy its processes are, so this notices a host or a network that is gone. It also notices a peer
+/// whose receive buffer stays full for that long.
+pub fn limit_unacknowledged(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(limit))
+}
+
+async fn run_until<T>(
+    token: CancellationToken,
+    address: &str,
+    work: impl Future<Output = Result<T, DialError>>,
+) -> Result<T, DialError> {
+    match token.run_until_cancelled(work).await {
+        Some(result) => result,
+        None => Err(DialError::Connect {
+            address: address.to_string(),
+            source: std::io::ErrorKind::ConnectionAborted.into(),
+        }),
+    }
+}
+
+/// A request with a deadline, known to both ends.
+pub fn within<T>(message: T, deadline: Duration) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(deadline);
+    request
+}
+
+/// Makes a call with a deadline, and awaits the answer no longer, whatever the other end does with the deadline.
+pub async fn timely<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::Status>>>(
+    deadline: Duration,
+    request: Q,
+    call: impl FnOnce(tonic::Request<Q>) -> F,
+) -> Result<A, tonic::Status> {
+    match tokio::time::timeout(deadline, call(within(request, deadline))).await {
+        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Err(_) => Err(tonic::Status::deadline_exceeded("it did not answer in time")),
+    }
+}
+
+/// Why a call failed. Of a failed connection, tonic says "transport error" and "tcp connect error", and only the last cause says what
+/// happened.
+pub fn described(status: &tonic::Status) -> String {
+    const UNTRUSTED: &str = "invalid peer certificate";
+    let mut text = status.message().to_string();
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause
+        && !text.contains(UNTRUSTED)
+    {
+        text = error.to_string();
+        cause = error.source();
+    }
+    if text.contains(UNTRUSTED) {
+        text.push_str(
+            ". If the swarm's root certificate was replaced while this node was away, run `docker swarm leave --force` here and join again",
+        );
+    }
+    text
+}

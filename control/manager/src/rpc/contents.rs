@@ -1,0 +1,155 @@
+//! Sends the content of each secret and config in its own message, separately from the assignments. A set of assignments can thus be
+//! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
+//!
+//! The content of a secret or config never changes, so its id identifies the content. Contents are sent before the assignments, so a
+//! node acts on a set of assignments only after all its contents have arrived.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use skep_model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
+
+use super::hello::Held;
+use super::wire::ManagerWord;
+
+/// The max number of keys in a `Hello`, whose size is limited. The manager sends the other contents again.
+const MAX_HELD: usize = 4096;
+
+/// The manager's side: the messages that carry `word` to a node.
+pub fn split(word: ManagerWord, held: &Held) -> Vec<ManagerWord> {
+    let ManagerWord::Assignments(mut assignments) = word else {
+        return vec![word];
+    };
+    // With the complete set, the node drops all other contents.
+    let is_complete = assignments.kind() == AssignmentsKind::Complete;
+    let held: BTreeSet<&String> = held.keys.iter().filter(|_| is_complete).collect();
+    let mut words = Vec::new();
+    for (key, item) in &mut assignments.changes.put.payloads {
+        if !held.contains(key) {
+            words.push(ManagerWord::Content(item.clone()));
+        }
+        item.data = Bytes::new();
+    }
+    words.push(ManagerWord::Assignments(assignments));
+    words
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the manager did not send the content of {0}")]
+pub struct Missing(String);
+
+/// The node's side: the contents that it has, by key. They stay in memory, and outlive sessions.
+#[derive(Default)]
+pub struct Contents(BTreeMap<String, Bytes>);
+
+impl Contents {
+    pub fn held(&self) -> Held {
+        Held {
+            keys: self.0.keys().take(MAX_HELD).cloned().collect(),
+        }
+    }
+
+    pub fn add(&mut self, item: PayloadItem) {
+        self.0.insert(payload_key(item.kind(), &item.id), item.data);
+    }
+
+    /// Puts the contents into the assignments, and forgets those that the node no longer needs.
+    ///
+    /// # Errors
+    /// A content has not come.
+    pub fn fill(&mut self, assignments: &mut Assignments) -> Result<(), Missing> {
+        let is_complete = assignments.kind() == AssignmentsKind::Complete;
+        let changes = &mut assignments.changes;
+        for (key, item) in &mut changes.put.payloads {
+            item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
+        }
+        self.0.retain(|key, _| match is_complete {
+            true => changes.put.payloads.contains_key(key),
+            false => !changes.removed.payloads.contains_key(key),
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use skep_model::{Items, MAX_MESSAGE, PayloadKind};
+
+    use super::*;
+    use crate::rpc::wire::ManagerToNode;
+
+    static DATA: [u8; 950 << 10] = [7; 950 << 10];
+
+    fn configs(numbers: std::ops::Range<u32>) -> Items {
+        let item = |number| PayloadItem {
+            kind: PayloadKind::Config as i32,
+            id: format!("c{number}"),
+            data: Bytes::from_static(&DATA),
+            templating: String::new(),
+        };
+        numbers.map(item).map(Items::of).collect()
+    }
+
+    fn word(old: Option<&Items>, new: &Items) -> ManagerWord {
+        let kind = old.map_or(AssignmentsKind::Complete, |_| AssignmentsKind::Incremental);
+        ManagerWord::Assignments(
+            Assignments {
+                kind: kind as i32,
+                changes: old.unwrap_or(&Items::default()).changes_to(new),
+                ..Assignments::default()
+            }
+            .into(),
+        )
+    }
+
+    /// Takes the words as a node does, and returns how many contents came apart from the assignments.
+    fn hear(contents: &mut Contents, words: Vec<ManagerWord>) -> usize {
+        let apart = words.len() - 1;
+        for word in words {
+            let message = ManagerToNode { word: Some(word) };
+            assert!(message.encoded_len() < MAX_MESSAGE);
+            match message.word {
+                Some(ManagerWord::Content(item)) => contents.add(item),
+                Some(ManagerWord::Assignments(mut set)) => {
+                    contents.fill(&mut set).unwrap();
+                    assert!(
+                        set.changes
+                            .put
+                            .payloads
+                            .values()
+                            .all(|item| item.data.len() == DATA.len())
+                    );
+                }
+                _ => unreachable!(),
+            }
+        }
+        apart
+    }
+
+    #[test]
+    fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
+        let mut contents = Contents::default();
+        let held = contents.held();
+        assert_eq!(hear(&mut contents, split(word(None, &configs(0..75)), &held)), 75);
+        let (held, second) = (contents.held(), configs(5..77));
+        assert_eq!(hear(&mut contents, split(word(None, &second), &held)), 2);
+        assert_eq!(contents.held().keys.len(), 72);
+        // What the node had when the session began may be gone by now.
+        let words = split(word(Some(&second), &configs(4..6)), &held);
+        assert_eq!(hear(&mut contents, words), 1);
+        assert_eq!(contents.held().keys, ["config/c4", "config/c5"]);
+    }
+
+    #[test]
+    fn a_set_without_one_of_its_contents_is_refused() {
+        let last = split(word(None, &configs(0..1)), &Held::default()).pop();
+        let Some(ManagerWord::Assignments(mut set)) = last else {
+            unreachable!()
+        };
+        assert_eq!(
+            Contents::default().fill(&mut set),
+            Err(Missing("config/c0".into()))
+        );
+    }
+}

@@ -1,0 +1,108 @@
+//! Sends a large word of a session in pieces. At both ends of a stream, tonic keeps a buffer as large as the largest message so far. A
+//! complete set of items lists all nodes, so the leader's buffers would grow with the square of the nodes.
+
+use bytes::Bytes;
+use prost::{DecodeError, Message};
+use skep_model::MAX_MESSAGE;
+
+use super::wire::{ManagerToNode, ManagerWord, Piece};
+
+/// The most bytes in one piece.
+const PIECE: usize = 16 << 10;
+
+/// The manager's side: the messages that carry `word`. Whole words may be sent between them, but no pieces of another word.
+pub fn cut(word: ManagerWord) -> Vec<ManagerWord> {
+    if word.encoded_len() <= PIECE {
+        return vec![word];
+    }
+    let mut rest = Bytes::from(ManagerToNode { word: Some(word) }.encode_to_vec());
+    let mut pieces = Vec::new();
+    while !rest.is_empty() {
+        pieces.push(ManagerWord::Piece(Piece {
+            bytes: rest.split_to(PIECE.min(rest.len())),
+            is_last: rest.is_empty(),
+        }));
+    }
+    pieces
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PieceError {
+    #[error("the manager sent a message of more than {MAX_MESSAGE} bytes")]
+    TooLarge,
+    #[error("a message of the manager does not decode: {0}")]
+    Decode(DecodeError),
+}
+
+/// The node's side: the pieces that have arrived of the current word.
+#[derive(Default)]
+pub struct Pieces(Vec<u8>);
+
+impl Pieces {
+    /// Returns the word that `message` is or completes. `None` if more pieces follow, or if only later versions know the word.
+    ///
+    /// # Errors
+    /// The pieces make no message, or one that is too large.
+    pub fn join(&mut self, message: ManagerToNode) -> Result<Option<ManagerWord>, PieceError> {
+        let Some(ManagerWord::Piece(piece)) = message.word else {
+            return Ok(message.word);
+        };
+        if self.0.len() + piece.bytes.len() > MAX_MESSAGE {
+            return Err(PieceError::TooLarge);
+        }
+        self.0.extend_from_slice(&piece.bytes);
+        if !piece.is_last {
+            return Ok(None);
+        }
+        let whole = ManagerToNode::decode(&std::mem::take(&mut self.0)[..]);
+        Ok(whole.map_err(PieceError::Decode)?.word)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::PayloadItem;
+
+    use super::*;
+
+    fn content(len: usize) -> ManagerWord {
+        ManagerWord::Content(PayloadItem {
+            data: vec![7; len].into(),
+            ..PayloadItem::default()
+        })
+    }
+
+    fn receive(words: Vec<ManagerWord>) -> Result<Vec<ManagerWord>, PieceError> {
+        let mut pieces = Pieces::default();
+        let received = words.into_iter().filter_map(|word| {
+            let bytes = ManagerToNode { word: Some(word) }.encode_to_vec();
+            assert!(bytes.len() < PIECE + 16);
+            pieces
+                .join(ManagerToNode::decode(&bytes[..]).unwrap())
+                .transpose()
+        });
+        received.collect()
+    }
+
+    #[test]
+    fn words_of_all_sizes_arrive_in_small_messages() {
+        let sizes = (PIECE - 16..=PIECE).chain(2 * PIECE - 16..=2 * PIECE);
+        let words: Vec<_> = sizes.map(content).collect();
+        assert!(receive(words.iter().cloned().flat_map(cut).collect()).unwrap() == words);
+    }
+
+    #[test]
+    fn a_whole_word_may_pass_the_pieces_of_another() {
+        let mut words = cut(content(3 * PIECE));
+        words.insert(1, content(1));
+        assert!(receive(words).unwrap() == [content(1), content(3 * PIECE)]);
+    }
+
+    #[test]
+    fn pieces_cannot_fill_the_memory_of_a_node() {
+        assert!(matches!(
+            receive(cut(content(MAX_MESSAGE))),
+            Err(PieceError::TooLarge)
+        ));
+    }
+}

@@ -1,0 +1,60 @@
+//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, and keeps all entries of its Raft log.
+//! `agent/src/daemon/alone.rs` decides when to refuse, and `swarm/src/core/apply/node.rs` changes the swarm's state.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use skep_model::{Change, ForceNewCluster};
+use skep_orchestrator::newest::restored_text;
+
+use super::error::RunError;
+use super::files;
+use super::start::{self, ManagerConfig, RunningManager};
+use crate::ca::{Identity, UnlockKey};
+use crate::manager::Manager;
+use crate::raft::store::Store;
+
+/// Starts the stopped manager of this node as the only one of its swarm. Everything its log holds is kept. `listen` and
+/// `advertise` replace the stored ones where they are given. `after`: see [`super::kept::take_back`].
+pub async fn force_new_cluster(
+    state_dir: &Path,
+    identity: &Identity,
+    unlock: Option<UnlockKey>,
+    listen: Option<SocketAddr>,
+    advertise: Option<String>,
+    after: u64,
+    newest_level: u32,
+) -> Result<RunningManager, RunError> {
+    let mut facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    facts.listen = listen.unwrap_or(facts.listen);
+    facts.advertise = advertise.unwrap_or(facts.advertise);
+    facts.managers = vec![facts.advertise.clone()];
+    let config = ManagerConfig {
+        newest_level,
+        ..facts.manager_config(state_dir, identity.clone(), unlock.clone())
+    };
+    let store = Store {
+        newest_level,
+        must_exist: true,
+        unlock,
+        alone_at: Some(facts.advertise.clone()),
+    };
+    let change = Change::ForceNewCluster(ForceNewCluster {
+        node_id: identity.node_id.clone(),
+        manager_address: facts.advertise.clone(),
+        seen_key: rand::random::<[u8; 32]>().to_vec(),
+        after,
+    });
+    let propose = |manager: Manager| {
+        let change = change.clone();
+        async move { manager.propose(change).await }
+    };
+    let finish = |running: &RunningManager| {
+        let state = running.manager.state().borrow().clone();
+        if let Some(restored) = state.cluster.as_ref().and_then(|cluster| cluster.restored) {
+            tracing::warn!("{}", restored_text(&restored));
+        }
+        files::store_facts(state_dir, &facts)
+    };
+    start::start_alone(config, store, propose, finish).await
+}

@@ -1,0 +1,163 @@
+//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `whole.rs` checks that they are complete,
+//! and `ca/identity.rs` handles the certificate files.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA256, digest};
+use serde::de::Error;
+use serde::{Deserialize, Serialize};
+use skep_common::{FileContext, disk, if_found};
+
+use super::error::RunError;
+use crate::ca::Identity;
+use crate::ca::identity::write_private;
+use crate::raft::past;
+
+pub(super) const FACTS: &str = "node.json";
+pub(super) const RAFT: &str = "raft";
+/// The format of the whole state directory. Development builds stored none.
+const FORMAT: u32 = 1;
+
+/// What a member of a swarm knows of itself between two runs, beside its identity (`node.json` in the state directory).
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Facts {
+    /// 0 for a worker.
+    pub raft_id: u64,
+    pub listen: SocketAddr,
+    pub advertise: String,
+    /// `host:port` of the managers at the time of the join; the assignments tell of newer ones.
+    pub managers: Vec<String>,
+}
+
+pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join(RAFT)
+}
+
+pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
+    Ok(disk::make_folder(path).on_file("make the directory", path)?)
+}
+
+#[derive(Serialize, Deserialize)]
+struct Content {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format: Option<u32>,
+    #[serde(flatten)]
+    facts: Facts,
+}
+
+/// The file's content: a flipped bit in an address or a Raft id must not go unnoticed.
+#[derive(Serialize, Deserialize)]
+struct Checked {
+    #[serde(flatten)]
+    content: Content,
+    /// SHA-256 of the content as JSON without spaces, in Base64.
+    sha256: String,
+}
+
+impl Checked {
+    fn new(content: Content) -> serde_json::Result<Checked> {
+        let sum = digest(&SHA256, &serde_json::to_vec(&content)?);
+        let sha256 = STANDARD.encode(sum);
+        Ok(Checked { content, sha256 })
+    }
+
+    fn read(bytes: &[u8]) -> serde_json::Result<Content> {
+        let stored: Checked = serde_json::from_slice(bytes)?;
+        let again = Checked::new(stored.content)?;
+        if again.sha256 == stored.sha256 {
+            Ok(again.content)
+        } else {
+            Err(serde_json::Error::custom("its checksum is wrong"))
+        }
+    }
+}
+
+pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> {
+    let path = state_dir.join(FACTS);
+    let Some(bytes) = if_found(disk::read(&path)).on_file("read", &path)? else {
+        return Ok(None);
+    };
+    match Checked::read(&bytes) {
+        Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.facts)),
+        Ok(_) => Err(RunError::Incompatible { path }),
+        Err(source) => Err(RunError::Facts { path, source }),
+    }
+}
+
+/// Checks that this build may use the state directory. Writes nothing.
+///
+/// # Errors
+/// The directory has another format. A damaged or unreadable file is no error here, because the agent runs with it and reports it.
+pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
+    match stored_facts(state_dir) {
+        Err(error @ RunError::Incompatible { .. }) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Makes this node a member from the next start on.
+pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &Facts) -> Result<(), RunError> {
+    identity.store(state_dir, None)?;
+    store_facts(state_dir, facts)
+}
+
+pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
+    let path = state_dir.join(FACTS);
+    let content = Content {
+        format: Some(FORMAT),
+        facts: facts.clone(),
+    };
+    let checked = Checked::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
+    let bytes = checked.map_err(|source| RunError::Facts {
+        path: path.clone(),
+        source,
+    })?;
+    write_private(&path, &bytes)?;
+    Ok(())
+}
+
+/// Removes the Raft store: of a node that is no manager any more, or not yet.
+pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
+    let path = raft_dir(state_dir);
+    remove(&past::file_of(&path))?;
+    Ok(disk::remove_folder(&path).on_file("remove", &path)?)
+}
+
+/// Removes a file durably, if it is there.
+pub(super) fn remove(path: &Path) -> Result<(), RunError> {
+    Ok(disk::remove(path).on_file("remove", path)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flipped_bit_changes_no_fact() {
+        let directory = tempfile::tempdir().unwrap();
+        let facts = Facts {
+            raft_id: 2,
+            listen: "0.0.0.0:2377".parse().unwrap(),
+            advertise: "10.0.0.1:2377".to_string(),
+            managers: vec!["10.0.0.2:2377".to_string()],
+        };
+        store_facts(directory.path(), &facts).unwrap();
+        assert_eq!(stored_facts(directory.path()).unwrap(), Some(facts.clone()));
+        let path = directory.path().join(FACTS);
+        let whole = std::fs::read(&path).unwrap();
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(&path, &flipped).unwrap();
+            assert!(check_format(directory.path()).is_ok(), "bit {bit}");
+            // A space may become another one.
+            assert!(
+                !matches!(stored_facts(directory.path()), Ok(found) if found != Some(facts.clone())),
+                "bit {bit}"
+            );
+        }
+    }
+}

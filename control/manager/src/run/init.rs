@@ -1,0 +1,178 @@
+//! `docker swarm init`: makes a new swarm, with defaults such as the subnet size.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use skep_model::Subject;
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::root;
+
+use super::error::RunError;
+use super::files::{self, Facts};
+use super::start::{self, ManagerConfig, RunningManager};
+use super::step::Step;
+use super::whole;
+use crate::ca::authority::{Authority, KeyRequest, make_request, node_life};
+use crate::ca::{Identity, UnlockKey, token};
+use crate::clock::Clock;
+use crate::raft::store::Store;
+
+/// Of [`Moment`]: certificates of a swarm are newer than what a node in no swarm knows.
+const FIRST_GENERATION: u64 = 1;
+
+/// What a new swarm is made from. Zeros and empty lists mean Swarm's defaults.
+#[derive(Clone, Debug)]
+pub struct InitParams {
+    pub spec: ClusterSpec,
+    pub default_address_pools: Vec<String>,
+    /// Prefix length; 0 = 24.
+    pub subnet_size: u32,
+    /// 0 = 4789.
+    pub data_path_port: u32,
+    /// Routable address of this node, without port.
+    pub address: String,
+    /// Empty = `address`.
+    pub data_path_address: String,
+    pub description: NodeDescription,
+    pub availability: Availability,
+    /// The newest level that this version knows: the swarm starts at it.
+    pub newest_level: u32,
+    pub clock: Clock,
+}
+
+/// Makes a swarm: CA, tokens, keys, a single-member Raft, and the first command. Fails if this node is in a swarm already. On
+/// an error, nothing remains of the new one.
+pub async fn init(
+    state_dir: &Path,
+    listen: SocketAddr,
+    advertise: &str,
+    params: InitParams,
+) -> Result<(RunningManager, Identity), RunError> {
+    whole::prepare(state_dir, Step::Init)?;
+    let authority = Authority::make()?;
+    let subject = Subject {
+        node_id: object_id(rand::random()),
+        cluster_id: object_id(rand::random()),
+        raft_id: 1,
+        since: Moment {
+            generation: FIRST_GENERATION,
+            index: 0,
+        },
+    };
+    let (key_pem, csr_pem) = make_request()?;
+    let request = KeyRequest::read(&csr_pem)?;
+    let life = node_life(&params.spec);
+    let cert_pem = authority.sign(&request, &subject, params.clock.now_s(), life)?;
+    let identity =
+        Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).ok_or(RunError::Certificate)?;
+    let facts = Facts::of_only_manager(identity.raft_id, listen, advertise);
+    let config = ManagerConfig {
+        newest_level: params.newest_level,
+        clock: params.clock.clone(),
+        ..facts.manager_config(state_dir, identity.clone(), None)
+    };
+    let running = start::assemble(config, Store::new(params.newest_level)).await?;
+    let found = async {
+        running.group.found(advertise).await?;
+        let command = first_command(&identity, &authority, request.key(), advertise, params);
+        running
+            .proposer
+            .propose(command)
+            .await
+            .map_err(RunError::FirstCommand)?;
+        files::store(state_dir, &identity, &facts)?;
+        whole::finish(state_dir)
+    };
+    match found.await {
+        Ok(()) => Ok((running, identity)),
+        Err(error) => {
+            running.stop().await;
+            whole::clear(state_dir)?;
+            Err(error)
+        }
+    }
+}
+
+/// A swarm's record with nothing but new keys, a new root certificate and new join tokens.
+///
+/// # Errors
+/// When the root certificate cannot be made.
+pub fn new_keys() -> Result<Cluster, RunError> {
+    Ok(with_keys(&Authority::make()?))
+}
+
+fn with_keys(authority: &Authority) -> Cluster {
+    Cluster {
+        root_ca_cert: authority.root_pem.clone(),
+        root_ca_key: authority.root_key_pem.clone(),
+        worker_token: token::make(&authority.root_pem, rand::random()),
+        manager_token: token::make(&authority.root_pem, rand::random()),
+        probe_key: rand::random::<[u8; 32]>().to_vec(),
+        mesh_seed: rand::random(),
+        seen_key: rand::random::<[u8; 32]>().to_vec(),
+        generation: FIRST_GENERATION,
+        ..Default::default()
+    }
+}
+
+fn first_command(
+    identity: &Identity,
+    authority: &Authority,
+    key: Vec<u8>,
+    advertise: &str,
+    params: InitParams,
+) -> Change {
+    let or = |value: u32, default: u32| if value == 0 { default } else { value };
+    let mut spec = params.spec;
+    // Swarm allows no other name.
+    spec.name = "default".to_string();
+    let cluster = Cluster {
+        id: identity.cluster_id.clone(),
+        unlock_key: if spec.encryption.auto_lock_managers {
+            UnlockKey::new(rand::random()).text()
+        } else {
+            String::new()
+        },
+        spec,
+        // Swarm shows the default to who gave neither pools nor a size.
+        default_address_pools_set: !params.default_address_pools.is_empty() || params.subnet_size == 0,
+        default_address_pools: params.default_address_pools,
+        subnet_size: or(params.subnet_size, 24),
+        data_path_port: or(params.data_path_port, 4789),
+        level: params.newest_level,
+        ..with_keys(authority)
+    };
+    let data_path_address = if params.data_path_address.is_empty() {
+        params.address.clone()
+    } else {
+        params.data_path_address
+    };
+    let node = Node {
+        id: identity.node_id.clone(),
+        spec: NodeSpec {
+            role: Role::Manager as i32,
+            availability: params.availability as i32,
+            ..Default::default()
+        },
+        manager_address: advertise.to_string(),
+        address: params.address,
+        data_path_address,
+        description: Some(params.description),
+        state: NodeState::Unknown as i32,
+        newest_level: params.newest_level,
+        key,
+        trust_digest: root::digest(&authority.root_pem),
+        issuer_digest: root::digest(&authority.root_pem),
+        ..Default::default()
+    };
+    Change::InitCluster(
+        InitCluster {
+            cluster,
+            node,
+            ingress_network_id: object_id(rand::random()),
+            ingress_subnet: String::new(),
+        }
+        .into(),
+    )
+}

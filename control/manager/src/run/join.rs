@@ -1,0 +1,234 @@
+//! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes everything on an error.
+//! Decides when a new manager may abandon its join. `first_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
+//! `agent/src/daemon/join.rs` chooses the node's addresses.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::*;
+use tokio::sync::watch;
+
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts};
+use super::first_calls::{fetch_root, issue};
+use super::start::{self, ManagerConfig, RunningManager};
+use super::step::Step;
+use super::whole;
+use crate::ca::authority::make_request;
+use crate::ca::{Identity, token};
+use crate::clock::Clock;
+use crate::raft::catch_up::is_listed;
+use crate::raft::store::Store;
+use crate::rpc::channel::Credentials;
+use crate::rpc::client::{ClientError, NodeClient};
+use crate::rpc::wire::IssueRequest;
+use crate::server::bind;
+
+/// How long a new voter may take to apply the log that it has copied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a manager that gives up tries to tell the others.
+const TELL: Duration = Duration::from_secs(5);
+
+/// What a joining node says of itself.
+#[derive(Clone, Debug)]
+pub struct JoinParams {
+    /// Routable address of this node, without port.
+    pub address: String,
+    /// Empty = `address`.
+    pub data_path_address: String,
+    pub description: NodeDescription,
+    pub availability: Availability,
+    /// The newest level that this version knows.
+    pub newest_level: u32,
+    pub clock: Clock,
+}
+
+/// The outcome of a join. A worker runs no manager.
+pub struct Joined {
+    pub identity: Identity,
+    pub managers: Managers,
+    pub running: Option<RunningManager>,
+}
+
+/// Joins a swarm as worker or manager, as the token says. `remote_addrs`: `host:port` of managers. On an error this node
+/// is in no swarm.
+pub async fn join(
+    state_dir: &Path,
+    listen: SocketAddr,
+    advertise: &str,
+    remote_addrs: &[String],
+    join_token: &str,
+    params: JoinParams,
+) -> Result<Joined, JoinError> {
+    whole::prepare(state_dir, Step::Join)?;
+    let newest_level = params.newest_level;
+    // Before anything is asked for: a manager that cannot listen must not become one. A worker needs no port.
+    let listener = bind(listen).await;
+    let clock = params.clock.clone();
+    let joined = async {
+        let issued = first_certificate(remote_addrs, join_token, advertise, params).await?;
+        let identity = issued.identity;
+        let mut managers = issued.managers;
+        if managers.addresses.is_empty() {
+            managers.addresses = remote_addrs.to_vec();
+        }
+        let facts = Facts {
+            raft_id: issued.raft_id,
+            listen,
+            advertise: advertise.to_string(),
+            managers: managers.addresses.clone(),
+        };
+        let begun = async {
+            // Before the others count on this node: if it crashes now, it goes on with the join when it starts.
+            files::store(state_dir, &identity, &facts)?;
+            if identity.role == Role::Worker {
+                return whole::finish(state_dir).map(|()| None).map_err(JoinError::from);
+            }
+            let config = ManagerConfig {
+                newest_level,
+                told: managers.roster.clone(),
+                clock: clock.clone(),
+                ..facts.manager_config(state_dir, identity.clone(), None)
+            };
+            let running = start::assemble_on(listener?, config, Store::new(newest_level)).await?;
+            become_member(state_dir, running, without(&managers, advertise))
+                .await
+                .map(Some)
+        };
+        let running = match begun.await {
+            Ok(running) => running,
+            // The leader has removed the node.
+            Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
+            Err(error) => {
+                give_up(&identity, without(&managers, advertise), clock).await;
+                return Err(error);
+            }
+        };
+        Ok(Joined {
+            identity,
+            managers,
+            running,
+        })
+    };
+    let joined = joined.await;
+    if joined.is_err() {
+        whole::clear(state_dir)?;
+    }
+    joined
+}
+
+fn without(managers: &Managers, own: &str) -> Managers {
+    let mut others = managers.clone();
+    others.addresses.retain(|address| address != own);
+    others
+}
+
+/// Tells the managers that this node does not join after all. Without this word, they clean up later.
+async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
+    let client = NodeClient::new(Credentials {
+        identity: watch::Sender::new(identity.clone()).subscribe(),
+        own_manager: None,
+        managers: watch::Sender::new(managers).subscribe(),
+        clock,
+    });
+    if let Err(error) = client.leave_within(TELL).await {
+        tracing::warn!(error = %chain(&error), "tell the managers that the join failed");
+    }
+}
+
+struct Issued {
+    identity: Identity,
+    raft_id: u64,
+    managers: Managers,
+}
+
+async fn first_certificate(
+    remote_addrs: &[String],
+    join_token: &str,
+    advertise: &str,
+    params: JoinParams,
+) -> Result<Issued, JoinError> {
+    token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
+    let (key_pem, csr_pem) = make_request().map_err(RunError::from)?;
+    let data_path_address = if params.data_path_address.is_empty() {
+        params.address.clone()
+    } else {
+        params.data_path_address
+    };
+    let request = IssueRequest {
+        token: join_token.to_string(),
+        csr_pem,
+        availability: params.availability as i32,
+        address: params.address,
+        data_path_address,
+        manager_address: advertise.to_string(),
+        description: Some(params.description),
+        newest_level: params.newest_level,
+    };
+    let mut last = JoinError::NoRemote;
+    for address in remote_addrs {
+        let issued = async {
+            let root_pem = fetch_root(address, join_token).await?;
+            let reply = issue(address, &root_pem, request.clone(), &params.clock).await?;
+            Ok::<_, JoinError>((root_pem, reply))
+        };
+        match issued.await {
+            Ok((root_pem, reply)) => {
+                let identity =
+                    Identity::from_pem(reply.cert_pem, key_pem, root_pem).ok_or(RunError::Certificate)?;
+                return Ok(Issued {
+                    identity,
+                    raft_id: reply.raft_id,
+                    managers: Managers {
+                        addresses: reply.managers,
+                        roster: reply.roster,
+                    },
+                });
+            }
+            // Only one that was not there is passed over: an answer holds for all managers.
+            Err(error @ JoinError::Unreachable { .. }) => last = error,
+            Err(error) => return Err(error),
+        }
+    }
+    Err(last)
+}
+
+/// Asks the leader to be made a voter, and waits until this member has the swarm's state. On an error the manager is stopped.
+///
+/// A manager that may be a voter never gives up, because the quorum may need it. Its join counts as done, and the agent
+/// goes on asking ([`super::promote::enter`]).
+async fn become_member(
+    state_dir: &Path,
+    running: RunningManager,
+    others: Managers,
+) -> Result<RunningManager, JoinError> {
+    let client = NodeClient::new(running.credentials(others));
+    // Before this manager can be a voter: no later step may fail.
+    let asked = match whole::finish(state_dir) {
+        Ok(()) => client.join("").await.map_err(JoinError::NotMember),
+        Err(error) => Err(error.into()),
+    };
+    if let Err(error) = asked {
+        // No entry may arrive between the look at the log and the stop.
+        running.gate.shut();
+        let may_vote = match &error {
+            JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),
+            _ => is_listed(&running.group).await,
+        };
+        if !may_vote {
+            running.stop().await;
+            return Err(error);
+        }
+        running.gate.open();
+        tracing::warn!(error = %chain(&error), "this manager may be a voter already: it stays");
+    }
+    let mut state = running.manager.state();
+    let own = running.identity.node_id.clone();
+    let arrived = state.wait_for(|state| state.nodes.contains_key(&own) && running.is_voter());
+    if !matches!(tokio::time::timeout(APPLY_TIMEOUT, arrived).await, Ok(Ok(_))) {
+        tracing::warn!("this manager does not have the swarm's state yet");
+    }
+    Ok(running)
+}

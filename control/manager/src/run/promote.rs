@@ -1,0 +1,102 @@
+//! Carries out `docker node promote` and `demote` on the affected node. Starts or stops the node's manager while its tasks keep
+//! running, and removes the Raft store after a demotion. `leader/members.rs` changes the Raft group, or refuses the change.
+
+use std::path::Path;
+use std::time::Duration;
+
+use skep_model::{Managers, Roster};
+
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts};
+use super::kept;
+use super::start::{self, ManagerConfig, RunningManager};
+use crate::ca::{Identity, UnlockKey};
+use crate::clock::Clock;
+use crate::raft::store::Store;
+use crate::rpc::client::NodeClient;
+
+/// How long the first copy of the state may take.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Starts the manager of a member whose certificate says that it is one. It is no Raft member before [`enter`].
+/// `raft_id` is what the swarm gave it. A store with another id is left from an earlier time as a manager, and is
+/// removed. `told`: see `ManagerConfig::told`.
+pub async fn promote(
+    state_dir: &Path,
+    identity: &Identity,
+    raft_id: u64,
+    unlock: Option<UnlockKey>,
+    told: Roster,
+    clock: Clock,
+    newest_level: u32,
+) -> Result<RunningManager, RunError> {
+    let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    let config = ManagerConfig {
+        raft_id,
+        newest_level,
+        told,
+        clock,
+        ..facts.manager_config(state_dir, identity.clone(), None)
+    };
+    if facts.raft_id == raft_id {
+        return start::start(ManagerConfig { unlock, ..config }).await;
+    }
+    remove_store(state_dir).await?;
+    files::make_dir(&files::raft_dir(state_dir))?;
+    let (facts, store) = (Facts { raft_id, ..facts }, Store::new(config.newest_level));
+    let running = start::assemble(config, store).await?;
+    // After the store exists: a start finds one that the facts speak of.
+    match files::store_facts(state_dir, &facts) {
+        Ok(()) => Ok(running),
+        Err(error) => {
+            running.stop().await;
+            Err(error)
+        }
+    }
+}
+
+/// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state. Fails if the leader
+/// cannot reach it at that address.
+pub async fn enter(running: &RunningManager, managers: Managers) -> Result<(), JoinError> {
+    let client = NodeClient::new(running.credentials(managers));
+    client
+        .join(&running.advertise)
+        .await
+        .map_err(JoinError::NotMember)?;
+    let mut state = running.manager.state();
+    let arrived = state.wait_for(|state| state.cluster.is_some());
+    match tokio::time::timeout(COPY_TIMEOUT, arrived).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(JoinError::NoState),
+    }
+}
+
+/// Stops the manager of a node that is a worker from now on, if it runs, and removes its store. `generation` is that of the
+/// swarm. If it is later than the manager knew, the swarm went on without this manager, and the store is kept
+/// (`super::kept`), locked with `lock`.
+pub async fn demote(
+    state_dir: &Path,
+    running: Option<RunningManager>,
+    generation: u64,
+    lock: Option<&UnlockKey>,
+) -> Result<(), RunError> {
+    let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    if let Some(running) = running {
+        let state = running.manager.state().borrow().clone();
+        let known = state.cluster.as_ref().map(|cluster| cluster.generation);
+        let identity = running.identity.clone();
+        running.stop().await;
+        if known.is_some_and(|known| known < generation) {
+            kept::keep(state_dir, &facts, &identity, lock, generation)?;
+        }
+    }
+    files::store_facts(state_dir, &Facts { raft_id: 0, ..facts })?;
+    remove_store(state_dir).await
+}
+
+/// Removes the Raft store outside the async threads, because deleting a large file can take seconds.
+async fn remove_store(state_dir: &Path) -> Result<(), RunError> {
+    let state_dir = state_dir.to_path_buf();
+    let removed = tokio::task::spawn_blocking(move || files::clear_raft(&state_dir)).await;
+    removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}

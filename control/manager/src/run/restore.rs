@@ -1,0 +1,121 @@
+//! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a manager of that swarm still
+//! answers. `swarm/src/core/restore.rs` changes the swarm's state.
+//!
+//! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does not matter. The node
+//! becomes a member when `node.json` is written, and contacts no other node before that.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use futures_util::future::join_all;
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::restore::{Host, take_over};
+use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::{root, trust};
+
+use super::error::RunError;
+use super::files::{self, Facts};
+use super::start::{self, ManagerConfig, RunningManager};
+use super::step::Step;
+use super::whole;
+use crate::ca::authority::{KeyRequest, certify, make_request};
+use crate::ca::{Identity, UnlockKey};
+use crate::clock::Clock;
+use crate::manager::Manager;
+use crate::raft::seed::seed;
+use crate::raft::store::Store;
+use crate::rpc::client::greet::is_manager_at;
+
+/// Where a worker listens if it was promoted after the backup.
+const USUAL_PORT: u16 = 2377;
+
+/// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error, nothing of the swarm
+/// remains on this node. After a crash, the call can be repeated.
+pub async fn restore(
+    state_dir: &Path,
+    backup: Backup,
+    listen: SocketAddr,
+    host: &Host,
+    clock: Clock,
+) -> Result<(RunningManager, Option<UnlockKey>), RunError> {
+    if files::stored_facts(state_dir)?.is_some() {
+        return Err(RunError::AlreadyMember);
+    }
+    if let Some(address) = living_manager(&backup.state, &clock).await {
+        return Err(RunError::StillRuns { address });
+    }
+    let (state, identity) = new_state(backup, host, &clock)?;
+    let unlock_key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
+    let lock = UnlockKey::stored(unlock_key).map_err(RunError::UnlockKey)?;
+    let facts = Facts::of_only_manager(identity.raft_id, listen, &host.manager_address);
+    let config = ManagerConfig {
+        newest_level: host.newest_level,
+        clock,
+        ..facts.manager_config(state_dir, identity, lock.clone())
+    };
+    whole::prepare(state_dir, Step::Restore)?;
+    let started = store_and_start(config, &facts, state).await;
+    if started.is_err() {
+        whole::clear(state_dir)?;
+    }
+    Ok((started?, lock))
+}
+
+/// The address of a node of the backup where a manager of that swarm answers.
+async fn living_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
+    let root_pem = root::trusted(state.cluster.as_ref()?);
+    let addresses = state.nodes.values().filter_map(|node| {
+        let usual = || Some(SocketAddr::new(node.address.parse().ok()?, USUAL_PORT));
+        node.manager_address.parse().ok().or_else(usual)
+    });
+    let root_pem = &root_pem;
+    let asked = addresses.map(|address: SocketAddr| async move {
+        let address = address.to_string();
+        is_manager_at(root_pem, clock, &address).await.then_some(address)
+    });
+    let asked: Vec<_> = asked.collect();
+    join_all(asked).await.into_iter().flatten().next()
+}
+
+fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState, Identity), RunError> {
+    let (key_pem, csr_pem) = make_request()?;
+    let request = KeyRequest::read(&csr_pem)?;
+    let node_id = backup.node_id.clone();
+    let seen_key = rand::random::<[u8; 32]>().to_vec();
+    let state = take_over(backup, host, request.key(), seen_key, clock.now())?;
+    let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(&node_id)) else {
+        return Err(RunError::Certificate);
+    };
+    let cert_pem = certify(cluster, node, trust::moment(&state), &request, clock.now_s())?;
+    let identity = Identity::from_pem(cert_pem, key_pem, root::trusted(cluster));
+    Ok((state, identity.ok_or(RunError::Certificate)?))
+}
+
+async fn store_and_start(
+    config: ManagerConfig,
+    facts: &Facts,
+    state: ClusterState,
+) -> Result<RunningManager, RunError> {
+    let (state_dir, lock) = (&config.state_dir, &config.unlock);
+    let raft_dir = files::raft_dir(state_dir);
+    seed(
+        &raft_dir,
+        &config.identity,
+        &config.advertise,
+        state,
+        lock.clone(),
+    )
+    .await?;
+    let store = Store {
+        must_exist: true,
+        unlock: lock.clone(),
+        ..Store::new(config.newest_level)
+    };
+    let barrier = |manager: Manager| async move { manager.barrier().await };
+    let finish = |_: &RunningManager| {
+        config.identity.store(state_dir, lock.as_ref())?;
+        files::store_facts(state_dir, facts)?;
+        whole::finish(state_dir)
+    };
+    start::start_alone(config.clone(), store, barrier, finish).await
+}

@@ -1,0 +1,344 @@
+//! Starts and stops all parts of a manager. Sets how long the parts may take to finish their work at shutdown.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_model::{Managers, Roster};
+use skep_orchestrator::level;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::error::RunError;
+use super::files::{self, Facts};
+use super::whole;
+use crate::ca::{Identity, UnlockKey};
+use crate::clock::Clock;
+use crate::leader::Lead;
+use crate::manager::{Manager, Parts};
+use crate::node_requests::Orders;
+use crate::raft::elect::elections;
+use crate::raft::group::Group;
+use crate::raft::health::Health;
+use crate::raft::meet::meet;
+use crate::raft::network::Peers;
+use crate::raft::propose::{ControlError, Proposer};
+use crate::raft::pulse::{self, Pulses};
+use crate::raft::recall::{keep_past, remember};
+use crate::raft::snapshots::snapshots;
+use crate::raft::store::Store;
+use crate::raft::time::keep_time;
+use crate::raft::witness;
+use crate::rpc::channel::{Credentials, Dialer, Trust};
+use crate::rpc::gate::Gate;
+use crate::server::{Desk, Guard, bind, serve, serve_pulses};
+
+/// How long the loops may take to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the Raft core may take to say who its members are. One that never became a member knows none.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the only manager of a swarm may take to lead: its state is applied anew first.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections that wait for the thread that serves pulses.
+const PULSES: usize = 16;
+
+/// What a manager is started from.
+#[derive(Clone, Debug)]
+pub struct ManagerConfig {
+    pub state_dir: PathBuf,
+    pub listen: SocketAddr,
+    /// `host:port` that other nodes reach this manager by.
+    pub advertise: String,
+    pub identity: Identity,
+    pub raft_id: u64,
+    /// Opens the store where managers are locked.
+    pub unlock: Option<UnlockKey>,
+    /// The newest level that this version knows ([`skep_orchestrator::level`]).
+    pub newest_level: u32,
+    /// The managers as this node was last told of them: whom to believe until its own state says more.
+    pub told: Roster,
+    pub clock: Clock,
+}
+
+impl Facts {
+    pub(super) fn of_only_manager(raft_id: u64, listen: SocketAddr, advertise: &str) -> Facts {
+        Facts {
+            raft_id,
+            listen,
+            advertise: advertise.to_string(),
+            managers: vec![advertise.to_string()],
+        }
+    }
+
+    /// What `start` takes.
+    pub fn manager_config(
+        &self,
+        state_dir: &Path,
+        identity: Identity,
+        unlock: Option<UnlockKey>,
+    ) -> ManagerConfig {
+        ManagerConfig {
+            state_dir: state_dir.to_path_buf(),
+            listen: self.listen,
+            advertise: self.advertise.clone(),
+            identity,
+            raft_id: self.raft_id,
+            unlock,
+            newest_level: level::NEWEST,
+            told: Roster::default(),
+            clock: Clock::default(),
+        }
+    }
+}
+
+/// A manager at work: Raft member, node RPC, and the leader's loops while it leads.
+pub struct RunningManager {
+    pub manager: Manager,
+    pub identity: Identity,
+    pub raft_id: u64,
+    /// `host:port`.
+    pub advertise: String,
+    pub(super) group: Arc<Group>,
+    pub(super) proposer: Arc<Proposer>,
+    #[cfg(test)]
+    pub(super) lead: Arc<Lead>,
+    pub(super) renewed: watch::Sender<Identity>,
+    pub(super) gate: Arc<Gate>,
+    tasks: TaskTracker,
+    life: Life,
+}
+
+/// Ends a manager that is dropped without [`RunningManager::stop`], so that its port and its store become free.
+struct Life {
+    group: Arc<Group>,
+    gate: Arc<Gate>,
+    stop: CancellationToken,
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.gate.shut();
+        self.stop.cancel();
+        // Without a runtime the Raft core is gone already.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let group = self.group.clone();
+            runtime.spawn(async move { group.shut_down().await });
+        }
+    }
+}
+
+/// Starts the manager of a node that is one already. Fails if a part of its store is missing, damaged or locked.
+pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
+    let store = Store {
+        newest_level: config.newest_level,
+        must_exist: whole::has_store(&config.state_dir)?,
+        unlock: config.unlock.clone(),
+        alone_at: None,
+    };
+    let running = assemble(config, store).await?;
+    let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.known_membership());
+    if !matches!(members.await, Ok(Some(_))) {
+        tracing::info!("this manager is no member yet");
+    }
+    Ok(running)
+}
+
+/// Starts the only manager of a swarm. Former managers may be back, so all connections stay shut until `first` has worked and
+/// `finish` has stored the outcome. `first` is repeated while there is no leader. On an error, the manager is stopped.
+pub(super) async fn start_alone<T, F: Future<Output = Result<T, ControlError>>>(
+    config: ManagerConfig,
+    store: Store,
+    first: impl Fn(Manager) -> F,
+    finish: impl FnOnce(&RunningManager) -> Result<(), RunError>,
+) -> Result<RunningManager, RunError> {
+    let running = assemble(config, store).await?;
+    running.gate.shut();
+    let end = Instant::now() + LEAD_TIMEOUT;
+    let finished = loop {
+        match first(running.manager.clone()).await {
+            Ok(_) => break finish(&running),
+            Err(ControlError::NoLeader) if Instant::now() < end => {}
+            Err(error) => break Err(RunError::FirstCommand(error)),
+        }
+    };
+    if let Err(error) = finished {
+        running.stop().await;
+        return Err(error);
+    }
+    running.gate.open();
+    Ok(running)
+}
+
+pub(super) async fn assemble(config: ManagerConfig, store: Store) -> Result<RunningManager, RunError> {
+    let listener = bind(config.listen).await?;
+    assemble_on(listener, config, store).await
+}
+
+pub(super) async fn assemble_on(
+    listener: TcpListener,
+    config: ManagerConfig,
+    store: Store,
+) -> Result<RunningManager, RunError> {
+    let identity = config.identity;
+    let gate = Arc::new(Gate::default());
+    let (renewed, current) = watch::channel(identity.clone());
+    let credentials = Credentials {
+        identity: current.clone(),
+        own_manager: None,
+        // Members are called by their node ids: the Raft membership says who is one.
+        managers: watch::Sender::new(Managers::default()).subscribe(),
+        clock: config.clock.clone(),
+    };
+    let dialer = Dialer::new(Trust::Member(credentials), gate.clone()).of_manager_at(&config.advertise);
+
+    let group = Group::open(
+        &files::raft_dir(&config.state_dir),
+        &identity.cluster_id,
+        &identity.node_id,
+        config.raft_id,
+        Arc::new(Peers::new(dialer)),
+        config.clock,
+        store,
+    )
+    .await?;
+    let pulses = Arc::new(Pulses::new(group.clone()));
+    let proposer = Arc::new(Proposer::new(group.clone(), pulses.clone()));
+    witness::announce(&proposer);
+    let health = Arc::new(Health::new(group.clone()));
+    let orders = Arc::new(Orders::new(proposer.clone()));
+    let lead = Arc::new(Lead::new(proposer.clone(), pulses.clone()));
+    let desk = Arc::new(Desk {
+        group: group.clone(),
+        pulses: pulses.clone(),
+        proposer: proposer.clone(),
+        orders: orders.clone(),
+        lead: lead.clone(),
+        guard: Arc::new(Guard::new(group.clone(), &identity.cluster_id, config.told)),
+        gate: gate.clone(),
+        door: Arc::default(),
+    });
+    let manager = Arc::new(Parts {
+        group: group.clone(),
+        proposer: proposer.clone(),
+        health: health.clone(),
+        orders,
+        dispatcher: lead.dispatcher.clone(),
+        leader: group.leader(),
+        began: Instant::now(),
+    });
+    let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let life = Life {
+        group: group.clone(),
+        gate: gate.clone(),
+        stop: stop.clone(),
+    };
+    let spawn = |work: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
+        let stop = stop.clone();
+        tasks.spawn(async move {
+            // `None` is the stop itself.
+            stop.run_until_cancelled(work).await
+        });
+    };
+    let (for_pulses, accepted) = mpsc::channel(PULSES);
+    let serving = serve(listener, desk.clone(), current, for_pulses, stop.clone());
+    spawn(Box::pin(serving));
+    let beating = {
+        let (group, desk) = (group.clone(), desk.clone());
+        pulse::on_thread(stop.clone(), async move {
+            tokio::join!(
+                desk.pulses.clone().beat(),
+                elections(group),
+                serve_pulses(desk, accepted)
+            );
+        })
+    };
+    tasks.spawn(beating.map_err(RunError::Thread)?);
+    spawn(Box::pin(desk.guard.clone().watch_access()));
+    spawn(Box::pin(group.clone().watch_leader()));
+    spawn(Box::pin(health.watch()));
+    spawn(Box::pin(meet(group.clone())));
+    spawn(Box::pin(pulses.watch_core()));
+    spawn(Box::pin(group.clone().watch_store()));
+    spawn(Box::pin(keep_time(group.clone())));
+    spawn(Box::pin(snapshots(group.clone())));
+    spawn(Box::pin(keep_past(group.clone())));
+    spawn(Box::pin(lead.clone().run()));
+    tasks.close();
+    Ok(RunningManager {
+        manager,
+        identity,
+        raft_id: config.raft_id,
+        advertise: config.advertise,
+        group,
+        proposer,
+        #[cfg(test)]
+        lead,
+        renewed,
+        gate,
+        tasks,
+        life,
+    })
+}
+
+impl RunningManager {
+    /// Uses a renewed certificate for the connections made from now on.
+    pub fn renewed(&self, identity: Identity) {
+        self.renewed.send_replace(identity);
+        self.group.peers().dial_anew();
+    }
+
+    /// For calls of this node to the others.
+    pub(super) fn credentials(&self, others: Managers) -> Credentials {
+        Credentials {
+            identity: self.renewed.subscribe(),
+            own_manager: None,
+            managers: watch::Sender::new(others).subscribe(),
+            clock: self.clock().clone(),
+        }
+    }
+
+    /// What this manager takes for the time.
+    pub fn clock(&self) -> &Clock {
+        self.group.clock().own()
+    }
+
+    /// Whether this member knows itself as a voter. One that was promoted and has not been taken in yet does not.
+    pub fn is_voter(&self) -> bool {
+        let raft_id = self.raft_id;
+        self.group.membership().voter_ids().any(|id| id == raft_id)
+    }
+
+    /// Whether it is a voter that the others look for at its own address: that may have changed while it was away.
+    pub fn is_member(&self) -> bool {
+        let membership = self.group.membership();
+        let known = membership.get_node(&self.raft_id);
+        // The state hears of a new address after the membership does, and a request may break off in between.
+        let state = self.manager.state().borrow().clone();
+        let told = state
+            .nodes
+            .get(&self.identity.node_id)
+            .map(|node| &node.manager_address);
+        let is_outdated = told.is_some_and(|told| !told.is_empty() && *told != self.advertise);
+        self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
+    }
+
+    /// Hands the lead over, ends the loops and closes the connections. The store closes with the last request that is under
+    /// way. The member stays a member of its swarm.
+    pub async fn stop(self) {
+        self.proposer.hand_over().await;
+        self.gate.shut();
+        self.life.stop.cancel();
+        if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait())
+            .await
+            .is_err()
+        {
+            tracing::warn!("the manager's loops did not end in time");
+        }
+        self.group.shut_down().await;
+        remember(&self.group).await;
+    }
+}

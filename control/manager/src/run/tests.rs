@@ -1,0 +1,566 @@
+//! Tests complete managers in one process, on the simulated kernel. The tests cover init, join, forwarded writes, failover, lost
+//! connections, restarts and node sessions.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_model::Subject;
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::level;
+use skep_sim::free_address;
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::alone::force_new_cluster;
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts, store_facts};
+use super::init::{InitParams, init};
+use super::join::{JoinParams, Joined, join};
+use super::kept::{kept, take_back};
+use super::lock::relock;
+use super::promote::{demote, enter, promote};
+use super::start::{ManagerConfig, RunningManager, start};
+use super::whole::{self, stored};
+use crate::ca::authority::{Authority, KeyRequest, make_request};
+use crate::ca::{Identity, UnlockKey, token};
+use crate::clock::Clock;
+use crate::raft::group::Group;
+use crate::raft::log::LogError;
+use crate::raft::propose::ControlError;
+use crate::raft::store::GroupError;
+use crate::rpc::channel::Credentials;
+use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, session};
+use crate::rpc::gate::Gate;
+use crate::rpc::hello::Hello;
+
+/// The timeout of each wait, in simulated time.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+struct Node {
+    directory: TempDir,
+    listen: SocketAddr,
+    running: RunningManager,
+}
+
+impl RunningManager {
+    /// Cuts this manager off from everything, or connects it again.
+    fn cut_off(&self, cut: bool) {
+        if cut { self.gate.shut() } else { self.gate.open() }
+    }
+
+    fn group(&self) -> &Arc<Group> {
+        &self.group
+    }
+}
+
+fn join_params() -> JoinParams {
+    JoinParams {
+        address: "127.0.0.1".to_string(),
+        data_path_address: String::new(),
+        description: NodeDescription::default(),
+        availability: Availability::Active,
+        newest_level: level::NEWEST,
+        clock: Clock::default(),
+    }
+}
+
+async fn first() -> Node {
+    first_at(level::NEWEST).await
+}
+
+/// The first manager of a swarm, of a version whose newest level is `newest_level`.
+async fn first_at(newest_level: u32) -> Node {
+    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let params = InitParams {
+        spec: ClusterSpec::default(),
+        default_address_pools: Vec::new(),
+        subnet_size: 0,
+        data_path_port: 0,
+        address: "127.0.0.1".to_string(),
+        data_path_address: String::new(),
+        description: NodeDescription::default(),
+        availability: Availability::Active,
+        newest_level,
+        clock: Clock::default(),
+    };
+    let (running, identity) = init(directory.path(), listen, &listen.to_string(), params)
+        .await
+        .unwrap();
+    assert_eq!(identity.role, Role::Manager);
+    Node {
+        directory,
+        listen,
+        running,
+    }
+}
+
+impl Node {
+    fn cluster(&self) -> Arc<Cluster> {
+        self.running.manager.state().borrow().cluster.clone().unwrap()
+    }
+
+    async fn join_as(&self, token: &str) -> (TempDir, SocketAddr, Result<Joined, JoinError>) {
+        let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+        let remotes = [self.listen.to_string()];
+        let joined = join(
+            directory.path(),
+            listen,
+            &listen.to_string(),
+            &remotes,
+            token,
+            join_params(),
+        )
+        .await;
+        (directory, listen, joined)
+    }
+
+    async fn join_manager(&self) -> Node {
+        let (directory, listen, joined) = self.join_as(&self.cluster().manager_token).await;
+        let running = joined.unwrap().running.unwrap();
+        Node {
+            directory,
+            listen,
+            running,
+        }
+    }
+
+    async fn leader(&self) -> crate::raft::group::Leader {
+        let mut leader = self.running.manager.leader();
+        let found = timeout(PATIENCE, leader.wait_for(Option::is_some))
+            .await
+            .unwrap()
+            .unwrap()
+            .clone();
+        found.unwrap()
+    }
+
+    fn leads(&self) -> bool {
+        self.running.group().leads()
+    }
+
+    fn term(&self) -> u64 {
+        self.running.group().core().metrics().borrow().current_term
+    }
+
+    async fn write(&self, name: &str) -> Result<Applied, ControlError> {
+        self.running.manager.propose(network(name)).await
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.running
+            .manager
+            .state()
+            .borrow()
+            .network_named(name)
+            .is_some()
+    }
+}
+
+fn network(name: &str) -> Change {
+    Change::CreateNetwork(CreateNetwork {
+        id: object_id(rand::random()),
+        spec: NetworkSpec {
+            name: name.to_string(),
+            labels: BTreeMap::new(),
+            attachable: true,
+            ..Default::default()
+        },
+    })
+}
+
+async fn three() -> [Node; 3] {
+    let one = first().await;
+    let two = one.join_manager().await;
+    let three = one.join_manager().await;
+    [one, two, three]
+}
+
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < PATIENCE, "{what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.running.stop().await;
+    }
+}
+
+#[skep_sim_kernel::test]
+async fn a_single_manager_works_and_comes_back_from_disk() {
+    let node = first().await;
+    let cluster = node.cluster();
+    assert_eq!(
+        (
+            cluster.subnet_size,
+            cluster.data_path_port,
+            cluster.probe_key.len()
+        ),
+        (24, 4789, 32)
+    );
+    assert!(node.running.manager.state().borrow().ingress().is_some());
+    node.write("app").await.unwrap();
+    node.running.manager.barrier().await.unwrap();
+    let again = init(node.directory.path(), node.listen, "127.0.0.1:1", init_again()).await;
+    assert!(matches!(again, Err(RunError::AlreadyMember)));
+    node.running.stop().await;
+    let (facts, identity) = stored(node.directory.path(), None).unwrap().unwrap();
+    let running = start_again(facts.manager_config(node.directory.path(), identity, None))
+        .await
+        .unwrap();
+    running.manager.barrier().await.unwrap();
+    let state = running.manager.state().borrow().clone();
+    assert!(state.network_named("app").is_some());
+    assert_eq!(state.cluster.as_ref().unwrap().id, cluster.id);
+    running.stop().await;
+}
+
+fn init_again() -> InitParams {
+    InitParams {
+        spec: ClusterSpec::default(),
+        default_address_pools: Vec::new(),
+        subnet_size: 0,
+        data_path_port: 0,
+        address: String::new(),
+        data_path_address: String::new(),
+        description: NodeDescription::default(),
+        availability: Availability::Active,
+        newest_level: level::NEWEST,
+        clock: Clock::default(),
+    }
+}
+
+#[skep_sim_kernel::test]
+async fn followers_forward_and_a_killed_leader_is_replaced() {
+    let [one, two, three] = three().await;
+    two.write("by-follower").await.unwrap();
+    assert!(
+        two.has("by-follower"),
+        "propose returns when the local state holds it"
+    );
+    three.running.manager.barrier().await.unwrap();
+    assert!(three.has("by-follower"));
+    for round in 0..20 {
+        let name = format!("round-{round}");
+        two.write(&name).await.unwrap();
+        for reader in [&one, &three] {
+            reader.running.manager.barrier().await.unwrap();
+            assert!(reader.has(&name), "a read that began after the write sees it");
+        }
+    }
+    let refused = three.write("by-follower").await.unwrap_err();
+    assert!(matches!(refused, ControlError::Refused(_)), "{refused:?}");
+    for raft_id in 1..=3 {
+        until("all are reachable", || {
+            one.running.manager.reachable(raft_id) && two.running.manager.reachable(raft_id)
+        })
+        .await;
+    }
+    assert_eq!(two.leader().await.raft_id, 1);
+    one.running.cut_off(true);
+    let killed = Instant::now();
+    two.write("after").await.unwrap();
+    println!("first write {:?} after the leader was lost", killed.elapsed());
+    until("the other follower has it", || three.has("after")).await;
+    one.running.stop().await;
+    until("the killed one is unreachable", || {
+        !two.running.manager.reachable(1) && !three.running.manager.reachable(1)
+    })
+    .await;
+    stop_all([two, three]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_leader_that_stops_hands_over_and_no_write_fails() {
+    let [one, two, three] = three().await;
+    let term = one.term();
+    let stopping = tokio::spawn(one.running.stop());
+    let (mut longest, mut number) = (Duration::ZERO, 0);
+    while !stopping.is_finished() || number < 100 {
+        let start = Instant::now();
+        let writer = if number % 2 == 0 { &two } else { &three };
+        writer.write(&format!("n{number}")).await.unwrap();
+        longest = longest.max(start.elapsed());
+        number += 1;
+    }
+    println!("{number} writes, the longest {longest:?}");
+    assert_eq!(two.term(), term + 1, "one election, which was won at once");
+    stop_all([two, three]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
+    let [one, two, three] = three().await;
+    let term = one.term();
+    three.running.cut_off(true);
+    until("it hears no leader", || {
+        three.running.manager.leader().borrow().is_none()
+    })
+    .await;
+    // Several election timeouts long.
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!(three.term(), term, "it did not stand");
+    one.write("meanwhile").await.unwrap();
+    assert!(matches!(three.write("alone").await, Err(ControlError::NoLeader)));
+    three.running.cut_off(false);
+    until("it catches up", || three.has("meanwhile")).await;
+    sleep(Duration::from_secs(3)).await;
+    assert!(one.leads());
+    assert_eq!((one.term(), two.term(), three.term()), (term, term, term));
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_leader_that_was_cut_off_returns_as_follower() {
+    let [one, two, three] = three().await;
+    let reads = (0..100).map(|_| one.running.proposer.read_index_here());
+    for index in futures_util::future::join_all(reads).await {
+        assert!(index.unwrap().is_some());
+    }
+    one.running.cut_off(true);
+    // By its own clock the leader still has its lease, as after a pause of its virtual machine.
+    assert_eq!(one.running.proposer.read_index_here().await.unwrap(), None);
+    until("another leads", || two.leads() || three.leads()).await;
+    until("it knows that it does not", || !one.leads()).await;
+    two.write("after").await.unwrap();
+    // Its lease is over: it does not answer reads from its old state.
+    assert!(one.running.manager.barrier().await.is_err());
+    assert!(!one.has("after"));
+    let term = two.term();
+    one.running.cut_off(false);
+    until("it catches up", || one.has("after")).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(!one.leads());
+    assert_eq!((two.term(), three.term()), (term, term));
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn all_restart_from_disk() {
+    let nodes = three().await;
+    nodes[1].write("app").await.unwrap();
+    let kept: Vec<(TempDir, u64)> = {
+        let mut kept = Vec::new();
+        for node in nodes {
+            let raft_id = node.running.raft_id;
+            node.running.stop().await;
+            kept.push((node.directory, raft_id));
+        }
+        kept
+    };
+    let mut again = Vec::new();
+    for (directory, raft_id) in &kept {
+        let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+        assert_eq!(facts.raft_id, *raft_id);
+        again.push(
+            start(facts.manager_config(directory.path(), identity, None))
+                .await
+                .unwrap(),
+        );
+    }
+    for running in &again {
+        running.manager.barrier().await.unwrap();
+        assert!(running.manager.state().borrow().network_named("app").is_some());
+    }
+    again[2].manager.propose(network("later")).await.unwrap();
+    for running in again {
+        running.stop().await;
+    }
+}
+
+#[skep_sim_kernel::test]
+async fn tokens_and_fingerprints_are_checked() {
+    let node = first().await;
+    let cluster = node.cluster();
+    let other_secret = token::make(&cluster.root_ca_cert, [7; 16]);
+    let (_, _, joined) = node.join_as(&other_secret).await;
+    assert!(matches!(joined, Err(JoinError::InvalidToken)));
+    let other_root = token::make("another root", [7; 16]);
+    let (_, _, joined) = node.join_as(&other_root).await;
+    let expected = token::hex(&token::root_digest("another root"));
+    assert_eq!(
+        joined.err().unwrap().to_string(),
+        format!("remote CA does not match fingerprint. Expected: {expected}")
+    );
+    let (_, _, joined) = node.join_as("SWMTKN-1-nonsense").await;
+    assert!(matches!(joined, Err(JoinError::InvalidToken)));
+    assert_eq!(
+        node.running.manager.state().borrow().nodes.len(),
+        1,
+        "nothing changed"
+    );
+    let (directory, _, joined) = node.join_as(&cluster.worker_token).await;
+    let joined = joined.unwrap();
+    assert!(joined.running.is_none());
+    assert_eq!(
+        (joined.identity.role, joined.identity.cluster_id.as_str()),
+        (Role::Worker, cluster.id.as_str())
+    );
+    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    assert_eq!((facts.raft_id, identity), (0, joined.identity));
+    stop_all([node]).await;
+}
+
+/// Of a node that knows where its managers are, and not who.
+fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
+    Credentials {
+        identity: watch::channel(identity.clone()).1,
+        own_manager: None,
+        managers: watch::channel(managers.into()).1,
+        clock: Clock::default(),
+    }
+}
+
+fn hello() -> Hello {
+    Hello {
+        address: "127.0.0.9".to_string(),
+        newest_level: level::NEWEST,
+        ..Default::default()
+    }
+}
+
+fn open_session(identity: &Identity, managers: Vec<String>) -> SessionHandle {
+    session(SessionConfig {
+        credentials: credentials(identity, managers),
+        hello: hello(),
+    })
+}
+
+async fn next(handle: &mut SessionHandle) -> SessionEvent {
+    timeout(PATIENCE, handle.events.recv()).await.unwrap().unwrap()
+}
+
+/// Has a deadline of its own, because a client that reconnects forever always has a next event.
+async fn next_assignments(handle: &mut SessionHandle) -> Assignments {
+    let end = tokio::time::Instant::now() + 4 * PATIENCE;
+    loop {
+        assert!(tokio::time::Instant::now() < end, "no assignments arrive");
+        if let SessionEvent::Assignments(assignments) = next(handle).await {
+            return assignments;
+        }
+    }
+}
+
+#[skep_sim_kernel::test]
+async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
+    let [one, two, three] = three().await;
+    let (_directory, _, joined) = two.join_as(&one.cluster().worker_token).await;
+    let joined = joined.unwrap();
+    assert!(joined.managers.addresses.len() == 3 && joined.managers.roster.managers.len() == 3);
+    // Only followers: it has to be led on.
+    let followers = vec![two.listen.to_string(), three.listen.to_string()];
+    let mut handle = open_session(&joined.identity, followers);
+    assert!(matches!(next(&mut handle).await, SessionEvent::Connected { .. }));
+    let complete = next_assignments(&mut handle).await;
+    assert_eq!(
+        (complete.kind(), complete.applies_to),
+        (AssignmentsKind::Complete, 0)
+    );
+    let mut items = Items::default();
+    items.apply(&complete.changes);
+    assert!(items.swarm.is_some());
+    assert_eq!(items.peers.len(), 4);
+    handle
+        .sender
+        .send(NodeMessage::Applied(complete.results_in))
+        .await
+        .unwrap();
+    until("the node is ready", || {
+        let state = one.running.manager.state();
+        let state = state.borrow();
+        let node = &state.nodes[&joined.identity.node_id];
+        node.state() == NodeState::Ready && node.address == "127.0.0.9"
+    })
+    .await;
+    let (mut at, mut digest) = (complete.results_in, complete.peers_digest);
+    let client =
+        crate::rpc::client::NodeClient::new(credentials(&joined.identity, joined.managers.addresses.clone()));
+    one.write("app").await.unwrap();
+    let request = CreateAttachment {
+        id: object_id(rand::random()),
+        node_id: "somebody-else".to_string(),
+        network: "app".to_string(),
+        ..Default::default()
+    };
+    let applied = client.create_attachment(request).await.unwrap();
+    assert!(
+        applied
+            .address
+            .is_some_and(|address| address.to_string().starts_with("10.")),
+        "{applied:?}"
+    );
+    while items.attachments.is_empty() {
+        let assignments = next_assignments(&mut handle).await;
+        assert_eq!(
+            (assignments.kind(), assignments.applies_to),
+            (AssignmentsKind::Incremental, at)
+        );
+        (at, digest) = (assignments.results_in, assignments.peers_digest);
+        items.apply(&assignments.changes);
+    }
+    one.running.stop().await;
+    let complete = loop {
+        let assignments = next_assignments(&mut handle).await;
+        if assignments.kind() == AssignmentsKind::Complete {
+            break assignments;
+        }
+        digest = assignments.peers_digest;
+    };
+    // A manager without a session is taken for down after a while, which may have changed the peers.
+    assert_eq!(complete.keeps_peers, complete.peers_digest == digest);
+    let mut items = if complete.keeps_peers {
+        items.kept_peers()
+    } else {
+        Items::default()
+    };
+    items.apply(&complete.changes);
+    assert_eq!(items.peers.len(), 4);
+    let renewed = client.renew().await.unwrap();
+    client.prove(&renewed).await.unwrap();
+    assert_eq!(renewed.node_id, joined.identity.node_id);
+    assert_ne!(renewed.cert_pem, joined.identity.cert_pem);
+    stop_all([two, three]).await;
+}
+
+/// Starts a manager that was stopped a moment ago.
+async fn start_again(config: ManagerConfig) -> Result<RunningManager, RunError> {
+    loop {
+        match start(config.clone()).await {
+            // A request that is under way holds the store for a moment.
+            Err(RunError::Group(GroupError::Log(LogError::Open {
+                source: redb::DatabaseError::DatabaseAlreadyOpen,
+                ..
+            }))) => sleep(Duration::from_millis(50)).await,
+            other => return other,
+        }
+    }
+}
+
+mod access;
+mod addresses;
+mod attacks;
+mod chance;
+mod clocks;
+mod contents;
+mod crashes;
+mod disk;
+mod joins;
+mod leading;
+mod limits;
+mod load;
+mod members;
+mod pieces;
+mod port;
+mod restore;
+mod roles;
+mod slow;
+mod terms;
+mod versions;

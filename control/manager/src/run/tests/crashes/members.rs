@@ -1,0 +1,191 @@
+//! Crashes a node at every write while it makes, joins or leaves a swarm, changes its role, or changes its lock. The node must start
+//! again as what it was or what it became, or must say which command to repeat.
+
+use skep_common::chain;
+use skep_sim::{Bug, Chance, Crash, Image, search};
+
+use super::*;
+use crate::raft::seal::Sealer;
+use crate::raft::store::{KEYS, Store};
+use crate::run::step::Step;
+
+/// What a node is after a start.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Found {
+    Outside,
+    /// The node asks the user to repeat the command.
+    Interrupted,
+    /// A manager that makes its store now, and goes on with its join.
+    Joining,
+    Manager,
+    /// The node's store is in the folder `before-new-cluster-...`, and the node will hear again that it is a worker.
+    SetAside,
+    Worker,
+}
+
+use Found::*;
+
+/// Starts from the files as the agent does. If the node is locked, the user tries each of the unlock keys.
+async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<Found, RunError> {
+    let (none, some): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.is_none());
+    for key in none.into_iter().chain(some) {
+        let (facts, identity) = match stored(path, key.as_ref()) {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(Outside),
+            Err(RunError::Locked) => continue,
+            Err(RunError::Unfinished { step: Step::Leave }) => return Ok(Interrupted),
+            Err(RunError::Unfinished { step }) => return whole::prepare(path, step).map(|()| Interrupted),
+            Err(error) => return Err(error),
+        };
+        if facts.raft_id == 0 {
+            return Ok(Worker);
+        }
+        let (folder, cluster_id, node_id) = (files::raft_dir(path), &identity.cluster_id, &identity.node_id);
+        for other in keys.iter().filter(|other| key.is_some() && *other != key) {
+            let opened = Sealer::open(&folder.join(KEYS), cluster_id, node_id, other.as_ref());
+            assert!(opened.is_err(), "two unlock keys open the store after a start");
+        }
+        let must_exist = whole::has_store(path)?;
+        let store = Store {
+            must_exist,
+            unlock: key.clone(),
+            ..Store::new(level::NEWEST)
+        };
+        let is_kept =
+            |kept: &std::path::PathBuf| skep_common::disk::exists(&files::raft_dir(kept).join(KEYS));
+        return match store.open(&folder, cluster_id, node_id, facts.raft_id).await {
+            Ok(_) if must_exist => Ok(Manager),
+            Ok(_) => Ok(Joining),
+            Err(_) if kept(path).iter().any(is_kept) => Ok(SetAside),
+            Err(error) => Err(error.into()),
+        };
+    }
+    Err(RunError::Locked)
+}
+
+struct Checker {
+    disk: Arc<SimDisk>,
+    chance: Chance,
+    /// The steps that were checked already.
+    checked: usize,
+    points: u64,
+}
+
+impl Checker {
+    fn new(seed: u64, bug: Option<Bug>) -> Checker {
+        Checker {
+            disk: SimDisk::new(Image::with_bug(bug)),
+            chance: Chance::new(seed),
+            checked: 0,
+            points: 0,
+        }
+    }
+
+    /// Crashes at each step since the last call. After the last step, the node must be the last of `allowed`, and open with the last key.
+    async fn check(
+        &mut self,
+        what: &str,
+        allowed: &[Found],
+        keys: &[Option<UnlockKey>],
+    ) -> Result<(), String> {
+        let end = self.disk.steps();
+        for steps in self.checked..=end {
+            let (crash, allowed, keys) = match steps == end {
+                true => (
+                    Crash::Dropped,
+                    &allowed[allowed.len() - 1..],
+                    &keys[keys.len() - 1..],
+                ),
+                false => (Crash::random(&mut self.chance), allowed, keys),
+            };
+            let left = SimDisk::new(self.disk.image_after(steps).after(crash, &mut self.chance));
+            let found = start_up(left.root(), keys).await.map_err(|error| chain(&error));
+            if !found.as_ref().is_ok_and(|found| allowed.contains(found)) {
+                return Err(format!(
+                    "{what}: {crash:?} after step {steps} of {end}: {found:?}"
+                ));
+            }
+            self.points += 1;
+        }
+        self.checked = end;
+        Ok(())
+    }
+}
+
+async fn changes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+    let (mut one, mut two) = (Checker::new(seed, bug), Checker::new(!seed, bug));
+    let open = &[None];
+    let first = init_on(&one.disk).await;
+    one.check("init", &[Outside, Interrupted, Manager], open).await?;
+    let second = join_on(&two.disk, &first).await;
+    // An idle swarm would only use the CPU while the crashes are checked.
+    first.stop().await;
+    two.check("join", &[Outside, Interrupted, Joining, Manager], open)
+        .await?;
+
+    let (path, identity) = (two.disk.root().to_path_buf(), second.identity.clone());
+    let key = |byte| Some(UnlockKey::new([byte; 32]));
+    for keys in [None, key(1), key(2), None].windows(2) {
+        relock(&path, &identity, keys[0].as_ref(), keys[1].as_ref()).unwrap();
+        two.check("change the lock", &[Manager], keys).await?;
+    }
+    demote(&path, Some(second), u64::MAX, None).await.unwrap();
+    two.check("keep the store", &[Manager, SetAside, Worker], open)
+        .await?;
+    take_back(&path).unwrap();
+    two.check("take the store back", &[Worker, Manager], open).await?;
+    demote(&path, None, 0, None).await.unwrap();
+    two.check("demote", &[Manager, Worker], open).await?;
+    let promoted = promote(
+        &path,
+        &identity,
+        9,
+        None,
+        Roster::default(),
+        Clock::default(),
+        level::NEWEST,
+    )
+    .await;
+    two.check("promote", &[Worker, Manager], open).await?;
+    promoted.unwrap().stop().await;
+    whole::begin(&path, Step::Leave).unwrap();
+    whole::clear(&path).unwrap();
+    two.check("leave", &[Manager, Interrupted, Outside], open).await?;
+    Ok(one.points + two.points)
+}
+
+#[test]
+fn search_disks_members() {
+    isolate(|| {
+        search("disks", "members", 0..1, |seed| {
+            block_on(changes(seed, None)).unwrap()
+        });
+    });
+}
+
+#[test]
+fn the_search_finds_each_planted_bug() {
+    isolate(|| {
+        for (bug, word) in [
+            (Bug::LogMadeInPlace, "raft.redb"),
+            (Bug::RelockInTwoSteps, "is locked"),
+        ] {
+            let found = (0..20).find_map(|seed| Some((seed, block_on(changes(seed, Some(bug))).err()?)));
+            let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+            println!("{bug:?}: found by seed {seed}: {text}");
+            assert!(text.contains(word), "{text}");
+        }
+    });
+}
+
+#[skep_sim_kernel::test]
+async fn locked_keys_that_a_demotion_left_do_not_lock_the_worker() {
+    let disk = SimDisk::new(Image::default());
+    init_on(&disk).await.stop().await;
+    let (facts, _) = stored(disk.root(), None).unwrap().unwrap();
+    let keys = files::raft_dir(disk.root()).join(KEYS);
+    crate::raft::seal::relock(&keys, None, &[Some(&UnlockKey::new([1; 32]))]).unwrap();
+    assert!(matches!(stored(disk.root(), None), Err(RunError::Locked)));
+    store_facts(disk.root(), &Facts { raft_id: 0, ..facts }).unwrap();
+    assert!(stored(disk.root(), None).unwrap().is_some());
+}

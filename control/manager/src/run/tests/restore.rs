@@ -1,0 +1,146 @@
+//! Tests restoring backups at another address, including old backups, locked backups, and restores that fail or crash.
+
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::restore::Host;
+use skep_orchestrator::state::ClusterState;
+
+use super::*;
+use crate::rpc::client::greet::{GreetError, greet};
+
+const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
+
+/// As it comes out of a file.
+fn backup_of(node_id: &str, state: &ClusterState) -> Backup {
+    let key = BackupKey::new([3; 32]);
+    let backup = Backup {
+        made_at: 0,
+        node_id: node_id.to_string(),
+        state: state.clone(),
+    };
+    Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, level::NEWEST).unwrap()
+}
+
+fn state_of(node: &Node) -> ClusterState {
+    ClusterState::clone(&node.running.manager.state().borrow())
+}
+
+async fn restore_at(
+    directory: &Path,
+    listen: SocketAddr,
+    backup: Backup,
+    clock: &Clock,
+) -> Result<(RunningManager, Option<UnlockKey>), RunError> {
+    let host = Host {
+        address: "127.0.0.1".to_string(),
+        data_path_address: "127.0.0.1".to_string(),
+        manager_address: listen.to_string(),
+        description: NodeDescription::default(),
+        newest_level: level::NEWEST,
+    };
+    crate::restore(directory, backup, listen, &host, clock.clone()).await
+}
+
+fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credentials {
+    let managers = Managers {
+        addresses: Vec::new(),
+        roster,
+    };
+    Credentials {
+        identity: watch::Sender::new(identity.clone()).subscribe(),
+        own_manager: None,
+        managers: watch::Sender::new(managers).subscribe(),
+        clock: clock.clone(),
+    }
+}
+
+#[skep_sim_kernel::test]
+async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
+    let one = first().await;
+    let two = one.join_manager().await;
+    let (_kept, _, worker) = one.join_as(&one.cluster().worker_token).await;
+    let worker = worker.unwrap();
+    one.write("saved").await.unwrap();
+    let (state, node_id) = (state_of(&one), one.running.identity.node_id.clone());
+    let (_later, _, later) = one.join_as(&one.cluster().worker_token).await;
+    let (lost_index, lost) = (state_of(&one).index, one.running.identity.clone());
+    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let clock = Clock::default();
+    one.running.stop().await;
+    let refused = restore_at(directory.path(), listen, backup_of(&node_id, &state), &clock).await;
+    assert!(matches!(refused, Err(RunError::StillRuns { address }) if address == two.listen.to_string()));
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+    two.running.stop().await;
+
+    clock.set_ahead(YEAR);
+    let restored = restore_at(directory.path(), listen, backup_of(&node_id, &state), &clock).await;
+    let running = restored.unwrap().0;
+    let new = Node {
+        directory,
+        listen,
+        running,
+    };
+    assert!(new.has("saved") && new.running.is_member());
+    assert!(new.write("after").await.unwrap().index > lost_index);
+    let address = listen.to_string();
+    let of_worker = credentials_of(&worker.identity, worker.managers.roster, &clock);
+    greet(&of_worker, &address).await.unwrap();
+    let of_later = credentials_of(&later.unwrap().identity, Roster::default(), &clock);
+    let refused = greet(&of_later, &address).await;
+    assert!(matches!(refused, Err(GreetError::Refused { .. })), "{refused:?}");
+    let roster = skep_orchestrator::trust::roster(&state_of(&new));
+    assert_eq!(roster.managers.len(), 1);
+    assert!(
+        skep_orchestrator::trust::check_manager(&roster, &lost.names().unwrap(), 0).is_err(),
+        "the lost host is no manager"
+    );
+    clock.set_ahead(0);
+    let refused = greet(&credentials_of(&lost, Roster::default(), &clock), &address).await;
+    assert!(matches!(refused, Err(GreetError::Refused { .. })), "{refused:?}");
+    // The log does not hold the backup, so a new manager needs the snapshot.
+    let second = new.join_manager().await;
+    until("the new manager has the backup", || second.has("saved")).await;
+    stop_all([new, second]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
+    let one = first().await;
+    one.write("saved").await.unwrap();
+    let (mut state, node_id) = (state_of(&one), one.running.identity.node_id.clone());
+    one.running.stop().await;
+    let key = UnlockKey::new([5; 32]);
+    Arc::make_mut(state.cluster.as_mut().unwrap()).unlock_key = key.text();
+    let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::default());
+    let path = directory.path();
+    let restore = |listen| restore_at(path, listen, backup_of(&node_id, &state), &clock);
+
+    let taken = free_address();
+    let _listener = std::net::TcpListener::bind(taken).unwrap();
+    assert!(matches!(restore(taken).await, Err(RunError::Server(_))));
+    assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
+
+    // A crash before the last file.
+    restore(free_address()).await.unwrap().0.stop().await;
+    std::fs::remove_file(path.join(files::FACTS)).unwrap();
+    whole::begin(path, crate::Step::Restore).unwrap();
+    let said = stored(path, None).unwrap_err().to_string();
+    assert!(
+        said.contains("`skep restore` of this node was cut short"),
+        "{said}"
+    );
+
+    let (running, lock) = restore(free_address()).await.unwrap();
+    assert_eq!(lock.as_ref(), Some(&key));
+    assert!(matches!(
+        restore(free_address()).await,
+        Err(RunError::AlreadyMember)
+    ));
+    running.stop().await;
+    assert!(matches!(stored(path, None), Err(RunError::Locked)));
+    let (facts, identity) = stored(path, Some(&key)).unwrap().unwrap();
+    let config = facts.manager_config(path, identity, Some(key));
+    let running = start_again(config).await.unwrap();
+    running.manager.barrier().await.unwrap();
+    assert!(running.manager.state().borrow().network_named("saved").is_some());
+    running.stop().await;
+}

@@ -1,0 +1,174 @@
+//! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also adds a new node to the
+//! swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of certificates.
+//!
+//! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a new node must be in the
+//! state before the node can get its certificate.
+
+use skep_model::*;
+use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::{root, trust};
+use tonic::{Request, Response, Status};
+
+use super::guard::Caller;
+use super::{Desk, joining};
+use crate::ca::authority::{AuthorityError, KeyRequest, certify};
+use crate::ca::invitation::{Invitation, awaited_node};
+use crate::ca::token;
+use crate::raft::propose::ControlError;
+use crate::rpc::wire::service::ca_server::Ca;
+use crate::rpc::wire::*;
+
+fn signing(error: AuthorityError) -> Status {
+    match error {
+        AuthorityError::Request(_) | AuthorityError::KeyType => Status::invalid_argument(error.to_string()),
+        _ => Status::internal(error.to_string()),
+    }
+}
+
+fn proposing(error: ControlError) -> Status {
+    match error {
+        ControlError::Refused(refused) => Status::failed_precondition(refused.message),
+        error => Status::unavailable(error.to_string()),
+    }
+}
+
+fn unknown_swarm() -> Status {
+    Status::unavailable("this manager does not know the swarm yet")
+}
+
+impl Desk {
+    fn cluster(&self) -> Result<std::sync::Arc<Cluster>, Status> {
+        let state = self.group.state();
+        let cluster = state.borrow().cluster.clone();
+        cluster.ok_or_else(unknown_swarm)
+    }
+
+    /// A certificate for a node as the state has it.
+    fn sign(&self, state: &ClusterState, request: &KeyRequest, node_id: &str) -> Result<String, Status> {
+        let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(node_id)) else {
+            return Err(Status::unavailable("this manager does not know the node yet"));
+        };
+        let now = self.group.clock().now_s();
+        certify(cluster, node, trust::moment(state), request, now).map_err(signing)
+    }
+
+    /// The answer to a node that the state has: its certificate says what it is there.
+    fn issued(
+        &self,
+        key_request: &KeyRequest,
+        node_id: &str,
+        raft_id: u64,
+    ) -> Result<Response<IssueReply>, Status> {
+        let state = self.group.state().borrow().clone();
+        Ok(Response::new(IssueReply {
+            cert_pem: self.sign(&state, key_request, node_id)?,
+            raft_id,
+            managers: self.managers(),
+            roster: trust::roster(&state),
+        }))
+    }
+
+    pub(super) fn managers(&self) -> Vec<String> {
+        let state = self.group.state();
+        let state = state.borrow();
+        let managers = state
+            .nodes
+            .values()
+            .filter(|node| !node.manager_address.is_empty());
+        managers.map(|node| node.manager_address.clone()).collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Ca for Desk {
+    async fn get_root(&self, _request: Request<Nothing>) -> Result<Response<RootReply>, Status> {
+        let root_pem = self.cluster()?.root_ca_cert.clone();
+        Ok(Response::new(RootReply { root_pem }))
+    }
+
+    async fn issue(&self, request: Request<IssueRequest>) -> Result<Response<IssueReply>, Status> {
+        let (_, caller, request) = request.into_parts();
+        let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
+        // Cheap checks first: anybody may call this.
+        let digest = token::parse(&request.token).map_err(|_| invalid())?;
+        if digest != token::root_digest(&self.cluster()?.root_ca_cert) {
+            return Err(invalid());
+        }
+        // A rotated token must not be taken by a manager that lags behind.
+        self.proposer.barrier().await.map_err(proposing)?;
+        let cluster = self.cluster()?;
+        let key_request = KeyRequest::read(&request.csr_pem).map_err(signing)?;
+        let node_id = joining::node_id(&request.csr_pem);
+        if let Some((node_id, raft_id)) = self.created_before(&node_id, &key_request.key()) {
+            return self.issued(&key_request, &node_id, raft_id);
+        }
+        let state = self.group.state().borrow().clone();
+        let (awaited_id, awaited_as) = awaited_node(&state, &request.token).unzip();
+        let node_id = awaited_id.unwrap_or(node_id);
+        let Invitation { role, join_token } = self.invited(&cluster, &caller, &request.token, awaited_as)?;
+        let node = Node {
+            id: node_id.clone(),
+            spec: NodeSpec {
+                role: role as i32,
+                availability: request.availability,
+                ..Default::default()
+            },
+            manager_address: if role == Role::Manager {
+                request.manager_address
+            } else {
+                String::new()
+            },
+            address: request.address,
+            data_path_address: request.data_path_address,
+            description: request.description,
+            state: NodeState::Unknown as i32,
+            newest_level: request.newest_level,
+            key: key_request.key(),
+            // What it fetched to check the token by.
+            trust_digest: root::digest(&cluster.root_ca_cert),
+            issuer_digest: root::digest(root::signing(&cluster)),
+            join_token,
+            awaited_as: awaited_as.map(i32::from),
+            ..Default::default()
+        };
+        let applied = self
+            .proposer
+            .propose(Change::CreateNode(CreateNode { node }))
+            .await
+            .map_err(proposing)?;
+        self.issued(&key_request, &node_id, applied.raft_id)
+    }
+
+    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
+        let caller = request.extensions().get::<Caller>().cloned();
+        let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
+        let key_request = KeyRequest::read(&request.get_ref().csr_pem).map_err(signing)?;
+        // The role must not be one that the node had a while ago.
+        self.proposer.barrier().await.map_err(proposing)?;
+        let state = self.group.state().borrow().clone();
+        let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
+        let root_pem = root::trusted(cluster);
+        let node_id = &names.subject.node_id;
+        let cert_pem = self.sign(&state, &key_request, node_id)?;
+        let report = ReportNode {
+            id: node_id.clone(),
+            renewed: Some(Renewed {
+                key: key_request.key(),
+                former_key: names.key.clone(),
+            }),
+            trust_digest: Some(root::digest(&root_pem)),
+            issuer_digest: Some(root::digest(root::signing(cluster))),
+            ..Default::default()
+        };
+        self.proposer
+            .propose(Change::ReportNode(report))
+            .await
+            .map_err(proposing)?;
+        Ok(Response::new(RenewReply { cert_pem, root_pem }))
+    }
+
+    /// The node tries its new certificate before it gives the old one up. That it got here is all it wants to know.
+    async fn prove(&self, _request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
+        Ok(Response::new(Nothing {}))
+    }
+}

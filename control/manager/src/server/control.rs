@@ -1,0 +1,216 @@
+//! Handles the writes and reads that other managers forward to the leader. Also handles requests for the overlay addresses of
+//! standalone containers, and reports about moves and backups. Refuses commands that the leader's version of Skep does not know.
+
+use prost::Message;
+use skep_model::*;
+use skep_orchestrator::state::By;
+use tonic::{Request, Response, Status};
+
+use super::Desk;
+use super::guard::caller;
+use crate::raft::catch_up::copied;
+use crate::raft::propose::ControlError;
+use crate::rpc::wire::service::control_server::Control;
+use crate::rpc::wire::*;
+
+fn status(error: ControlError) -> Status {
+    match error {
+        ControlError::Timeout(_) => Status::deadline_exceeded(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
+
+/// The answer to a command that this version does not know: in the log it would stop every manager that does not.
+fn unknown(command: &[u8]) -> Option<Applied> {
+    let is_known = Command::decode(command).is_ok_and(|command| command.change.is_some());
+    let refused = || Refused {
+        code: Code::Unimplemented as i32,
+        message:
+            "the leader's version of Skep does not know this command: install the newer version there, too"
+                .to_string(),
+    };
+    (!is_known).then(|| Applied {
+        refused: Some(refused()),
+        ..Default::default()
+    })
+}
+
+impl Desk {
+    /// Commits a node's own change; a refusal of apply is an answer.
+    pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeReply>, Status> {
+        let applied = match self.proposer.propose(change).await {
+            Ok(applied) => applied,
+            Err(ControlError::Refused(refused)) => Applied {
+                refused: Some(refused),
+                ..Default::default()
+            },
+            Err(error) => return Err(status(error)),
+        };
+        Ok(Response::new(ProposeReply {
+            applied: Some(applied),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Control for Desk {
+    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
+        let command = request.into_inner().command;
+        let applied = match unknown(&command) {
+            Some(applied) => Some(applied),
+            None => self.proposer.write_here(command).await.map_err(status)?,
+        };
+        Ok(Response::new(ProposeReply { applied }))
+    }
+
+    async fn read_index(&self, _request: Request<Nothing>) -> Result<Response<ReadIndexReply>, Status> {
+        let index = self.proposer.read_index_here().await.map_err(status)?;
+        Ok(Response::new(ReadIndexReply { index }))
+    }
+
+    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthReply>, Status> {
+        let mut reply = HealthReply::default();
+        if self.group.leads() {
+            let reachable = match request.into_inner().leaving {
+                Some(leaving) => self.pulses.present_for(leaving).await,
+                None => self.group.answering(),
+            };
+            reply.leads = self.group.leads();
+            reply.reachable = reachable.into_iter().collect();
+            reply.copied = copied(&self.group);
+        }
+        reply.now = self.group.clock().own().now();
+        Ok(Response::new(reply))
+    }
+
+    async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
+        let raft_id = caller(&request)?.raft_id;
+        let hashes = request.into_inner().hashes;
+        let differs_at = if self.group.leads() {
+            self.lead.audit.hear(raft_id, hashes)
+        } else {
+            None
+        };
+        Ok(Response::new(AuditReply { differs_at }))
+    }
+
+    async fn create_attachment(
+        &self,
+        request: Request<CreateAttachment>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut create = request.into_inner();
+        create.node_id = node_id;
+        self.propose_for(Change::CreateAttachment(create)).await
+    }
+
+    async fn report_move(&self, request: Request<ReportMove>) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let report = ReportMove {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only a node that has a part in the move may add to the log.
+        let state = self.group.state().borrow().clone();
+        let of = state.volume_moves.get(&report.id);
+        if !of.is_some_and(|of| of.from == report.node_id || of.to == report.node_id) {
+            return Err(Status::not_found("this node has no part in such a move"));
+        }
+        self.propose_for(Change::ReportMove(report)).await
+    }
+
+    async fn report_volume_job(
+        &self,
+        request: Request<ReportVolumeJob>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let report = ReportVolumeJob {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only the node of an open job may add to the log.
+        let state = self.group.state().borrow().clone();
+        let job = state.volume_jobs.get(&report.id);
+        if !job.is_some_and(|job| job.is_open() && job.node_id == report.node_id) {
+            return Err(Status::not_found("this node has no such job"));
+        }
+        self.propose_for(Change::ReportVolumeJob(report)).await
+    }
+
+    async fn report_volumes(
+        &self,
+        request: Request<ReportVolumes>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut report = ReportVolumes {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only what concerns the swarm's volumes may add to the log.
+        let state = self.group.state().borrow().clone();
+        report.markers.retain(|marker| {
+            state
+                .volumes
+                .get(&marker.id)
+                .is_some_and(|known| known.name == marker.name)
+        });
+        report
+            .statuses
+            .retain(|status| state.volumes.contains_key(&status.id));
+        let is_known = state.volumes.count(By::Node, &report.node_id) > 0
+            || state.volume_scans.contains_key(&report.node_id);
+        if !is_known && report.markers.is_empty() {
+            return Ok(Response::new(ProposeReply {
+                applied: Some(Applied::default()),
+            }));
+        }
+        self.propose_for(Change::ReportVolumes(report)).await
+    }
+
+    async fn report_replication(
+        &self,
+        request: Request<ReportReplication>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let report = ReportReplication {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only the two nodes of a copy may add to the log.
+        let state = self.group.state().borrow().clone();
+        let replication = state.volume_replications.get(&report.id);
+        if !replication
+            .is_some_and(|replication| replication.from == report.node_id || replication.to == report.node_id)
+        {
+            return Err(Status::not_found("this node has no part in such a copy"));
+        }
+        self.propose_for(Change::ReportReplication(report)).await
+    }
+
+    async fn report_lease(&self, request: Request<ReportLease>) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let report = ReportLease {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only the node of a lease and its witnesses may add to the log.
+        let state = self.group.state().borrow().clone();
+        let lease = state.volume_leases.get(&report.id);
+        if !lease
+            .is_some_and(|lease| lease.node_id == report.node_id || lease.witnesses.contains(&report.node_id))
+        {
+            return Err(Status::not_found("this node has no part in such a lease"));
+        }
+        self.propose_for(Change::ReportLease(report)).await
+    }
+
+    async fn update_attachment(
+        &self,
+        request: Request<UpdateAttachment>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut update = request.into_inner();
+        update.node_id = node_id;
+        self.propose_for(Change::UpdateAttachment(update)).await
+    }
+}

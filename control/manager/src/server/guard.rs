@@ -1,0 +1,321 @@
+//! Checks for each call to a manager whether the caller may use the method. Closes the connections of removed or demoted nodes after a
+//! short delay. `swarm/src/core/trust.rs` defines what a certificate allows, and has the error texts.
+//!
+//! The rule of each method is in `control/build.rs`, beside its name. A path without a rule is refused. The check comes before
+//! any of the call's content is read.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Either, Ready, ready};
+use parking_lot::Mutex;
+use skep_model::{CertNames, Roster, Subject};
+use skep_orchestrator::trust::{Access, Denied, View};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::service::Routes;
+use tonic::{Request, Status};
+use tower::layer::layer_fn;
+use tower::{Layer, Service};
+
+use super::budget::{self, Budget, Call, Class};
+use crate::raft::group::Group;
+use crate::rpc::gate::Peer;
+
+include!(concat!(env!("OUT_DIR"), "/access.rs"));
+
+/// How long a connection goes on whose node has lost something: the answer to "I leave" is on its way.
+const GRACE: Duration = Duration::from_secs(1);
+/// Between two looks at all connections.
+const LOOK: Duration = Duration::from_millis(100);
+/// The Raft membership changes without the state.
+const RELOOK: Duration = Duration::from_secs(1);
+
+/// No answer takes longer, whatever deadline its caller sets.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The one method without that limit. A snapshot takes as long as its size and the link need, and its sender sets the deadline.
+const SNAPSHOT: &str = "/skep.v1.Raft/InstallSnapshot";
+
+/// Ends an answer that takes too long.
+fn in_time<E>(
+    path: &str,
+    answer: impl Future<Output = Result<http::Response<Body>, E>> + Send + 'static,
+) -> BoxFuture<'static, Result<http::Response<Body>, E>> {
+    if path == SNAPSHOT {
+        return Box::pin(answer);
+    }
+    Box::pin(async {
+        let late = |_| Ok(Status::deadline_exceeded("the answer took too long").into_http());
+        tokio::time::timeout(ANSWER_TIMEOUT, answer)
+            .await
+            .unwrap_or_else(late)
+    })
+}
+
+/// Who may call a method, and within which limits.
+#[derive(Clone, Copy)]
+pub struct Policy {
+    pub access: Access,
+    class: Class,
+    /// The max size of one request message, in bytes.
+    pub max_message: usize,
+}
+
+fn policy_of(path: &str) -> Result<Policy, Status> {
+    let method = METHODS.iter().find(|(method, _)| *method == path);
+    method
+        .map(|(_, policy)| *policy)
+        .ok_or_else(|| Status::unimplemented("there is no such method"))
+}
+
+/// Who calls, in the extensions of every request that was let in with a certificate.
+#[derive(Clone)]
+pub(super) struct Caller(pub Arc<CertNames>);
+
+/// Who calls.
+pub(super) fn caller<T>(request: &Request<T>) -> Result<Subject, Status> {
+    let caller = request.extensions().get::<Caller>();
+    let caller = caller.ok_or_else(nobody)?;
+    Ok(caller.0.subject.clone())
+}
+
+/// Where the caller's connection comes from.
+pub(super) fn source<T>(request: &Request<T>) -> Option<IpAddr> {
+    request.extensions().get::<Peer>()?.source
+}
+
+fn nobody() -> Status {
+    Status::unauthenticated("this call needs a node certificate")
+}
+
+struct Connection {
+    names: Arc<CertNames>,
+    level: Access,
+    token: CancellationToken,
+}
+
+/// Decides who is served.
+pub struct Guard {
+    group: Arc<Group>,
+    cluster_id: String,
+    /// The managers as this node was told when it became one.
+    told: Roster,
+    /// Open connections of nodes.
+    connections: Mutex<Vec<Connection>>,
+    /// By node id. A budget outlives connections, so reconnecting does not refill it.
+    budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
+}
+
+impl Guard {
+    pub fn new(group: Arc<Group>, cluster_id: &str, told: Roster) -> Guard {
+        Guard {
+            group,
+            cluster_id: cluster_id.to_string(),
+            told,
+            connections: Mutex::default(),
+            budgets: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_of_this_swarm(&self, names: &CertNames) -> bool {
+        names.subject.cluster_id == self.cluster_id
+    }
+
+    fn view<T>(&self, names: &CertNames, judge: impl FnOnce(&View<'_>) -> T) -> T {
+        let Subject { node_id, raft_id, .. } = &names.subject;
+        let state = self.group.state().borrow().clone();
+        let is_member = || {
+            let membership = self.group.membership();
+            membership
+                .get_node(raft_id)
+                .is_some_and(|m| m.node_id == *node_id)
+        };
+        judge(&View {
+            state: &state,
+            told: &self.told,
+            is_member: *raft_id != 0 && is_member(),
+            now: self.group.clock().now_s(),
+        })
+    }
+
+    /// Whether the holder of a certificate is served now.
+    pub(super) fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
+        if !self.is_of_this_swarm(names) {
+            return Err(Denied::Removed);
+        }
+        self.view(names, |view| view.admit(names, access))
+    }
+
+    fn level(&self, names: &CertNames) -> Option<Access> {
+        if !self.is_of_this_swarm(names) {
+            return None;
+        }
+        self.view(names, |view| view.level(names))
+    }
+
+    /// Remembers a connection, so that it ends when its node loses what it has. False: the node has nothing here.
+    pub(super) fn connected(&self, names: &Arc<CertNames>, token: &CancellationToken) -> bool {
+        let Some(level) = self.level(names) else {
+            return false;
+        };
+        self.connections.lock().push(Connection {
+            names: names.clone(),
+            level,
+            token: token.clone(),
+        });
+        true
+    }
+
+    /// Ends connections of nodes that were demoted or removed, or that left.
+    pub async fn watch_access(self: Arc<Self>) {
+        let mut state = self.group.state();
+        loop {
+            let nodes = state.borrow_and_update().nodes.clone();
+            self.look_at_connections();
+            self.budgets
+                .lock()
+                .retain(|node_id, _| nodes.contains_key(node_id));
+            tokio::time::sleep(LOOK).await;
+            // Changes of tasks and services take nobody's access, and a busy swarm has them all the time.
+            let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
+            if let Ok(Err(_)) = tokio::time::timeout(RELOOK, changed).await {
+                return;
+            }
+        }
+    }
+
+    fn look_at_connections(&self) {
+        self.connections.lock().retain_mut(|connection| {
+            if connection.token.is_cancelled() {
+                return false;
+            }
+            match self.level(&connection.names) {
+                // Also higher than before: the state has caught up with it.
+                Some(level) if level >= connection.level => {
+                    connection.level = level;
+                    return true;
+                }
+                _ => {}
+            }
+            let node_id = &connection.names.subject.node_id;
+            tracing::info!(node_id, "the node lost its place: closing a connection");
+            let token = connection.token.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(GRACE).await;
+                token.cancel();
+            });
+            false
+        });
+    }
+
+    pub(super) fn budget(&self, node_id: &str) -> Arc<Budget> {
+        self.budgets
+            .lock()
+            .entry(node_id.to_string())
+            .or_default()
+            .clone()
+    }
+
+    pub(super) fn has_max_connections(&self, node_id: &str) -> bool {
+        let connections = self.connections.lock();
+        let open = connections
+            .iter()
+            .filter(|one| one.names.subject.node_id == node_id && !one.token.is_cancelled());
+        open.count() >= budget::MAX_CONNECTIONS
+    }
+
+    /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because Raft must never wait.
+    fn accept(&self, request: &mut http::Request<Body>) -> Result<Option<Arc<Call>>, Status> {
+        let policy = policy_of(request.uri().path())?;
+        let mut call = None;
+        if let Some(caller) = self.let_in(policy.access, request.extensions().get())? {
+            if policy.access < Access::Manager {
+                call = Some(self.budget(&caller.0.subject.node_id).open(policy.class)?);
+            }
+            request.extensions_mut().insert(caller);
+        }
+        let body = std::mem::take(request.body_mut());
+        *request.body_mut() = budget::limit_request(body, policy.max_message, call.clone());
+        Ok(call)
+    }
+
+    /// Returns who calls, or why the caller is not served.
+    fn let_in(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
+        let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
+            return (access == Access::Anyone).then_some(None).ok_or_else(nobody);
+        };
+        // Who has a certificate must be of the swarm still, whatever it asks.
+        let access = match access {
+            Access::Anyone => Access::Leaver,
+            other => other,
+        };
+        match self.admit(&names, access) {
+            Ok(()) => Ok(Some(Caller(names))),
+            Err(denied) => Err(Status::permission_denied(denied.to_string())),
+        }
+    }
+}
+
+/// Puts [`Guarded`] in front of all services.
+pub(super) fn guarding(guard: Arc<Guard>) -> impl Layer<Routes, Service = Guarded<Routes>> + Clone {
+    layer_fn(move |inner| Guarded {
+        guard: guard.clone(),
+        inner,
+    })
+}
+
+#[derive(Clone)]
+pub(super) struct Guarded<S> {
+    guard: Arc<Guard>,
+    inner: S,
+}
+
+impl<S> Service<http::Request<Body>> for Guarded<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future =
+        Either<BoxFuture<'static, Result<S::Response, S::Error>>, Ready<Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        match self.guard.accept(&mut request) {
+            Ok(call) => {
+                let uri = request.uri().clone();
+                let response = self.inner.call(request);
+                Either::Left(in_time(uri.path(), async move {
+                    Ok(response.await?.map(|body| budget::hold_until_sent(body, call)))
+                }))
+            }
+            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_snapshot_may_take_long() {
+        for (path, _) in METHODS {
+            let slow = async {
+                tokio::time::sleep(10 * ANSWER_TIMEOUT).await;
+                Ok::<_, Status>(http::Response::new(Body::empty()))
+            };
+            let answer = in_time(path, slow).await.unwrap();
+            let is_cut = Status::from_header_map(answer.headers()).is_some();
+            assert_eq!(is_cut, !path.ends_with("/InstallSnapshot"), "{path}");
+        }
+    }
+}

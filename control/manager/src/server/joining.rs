@@ -1,0 +1,58 @@
+//! Checks a joining node's token, and generates the node's id. Returns the errors "invalid join token" and "too many nodes have joined
+//! from this address or with this token". The limits are in `core/joins.rs`.
+
+use skep_model::id::object_id;
+use skep_model::{Cluster, Role};
+use tonic::{Extensions, Status};
+
+use super::Desk;
+use crate::ca::invitation::{Invitation, invitation, token_digest};
+use crate::ca::names::role_name;
+use crate::ca::token;
+
+/// A joining node's id. It follows from the node's key, so that a node that asks again is the same one.
+pub fn node_id(csr_pem: &str) -> String {
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&token_digest(csr_pem)[..16]);
+    object_id(bytes)
+}
+
+impl Desk {
+    /// What the caller may become by the token it shows. `awaited_as` is set if the token is that of an awaited node.
+    pub(super) fn invited(
+        &self,
+        cluster: &Cluster,
+        caller: &Extensions,
+        text: &str,
+        awaited_as: Option<Role>,
+    ) -> Result<Invitation, Status> {
+        let awaited = awaited_as.map(|role| Invitation {
+            role,
+            join_token: String::new(),
+        });
+        let invitation = awaited
+            .or_else(|| invitation(cluster, text, self.group.clock().now()))
+            .ok_or_else(|| Status::invalid_argument(token::InvalidToken.to_string()))?;
+        let name = match invitation.join_token.as_str() {
+            "" => role_name(invitation.role),
+            id => id,
+        };
+        let counted = self.door.join(caller, name);
+        counted.map_err(|wait| {
+            let seconds = wait.as_secs() + 1;
+            Status::failed_precondition(format!(
+                "too many nodes have joined from this address or with this token: try again in {seconds} s"
+            ))
+        })?;
+        Ok(invitation)
+    }
+
+    /// The id and Raft id of a node that was created for this key, but did not get the answer. The node takes no second use of its
+    /// token. An awaited node has another id than `node_id`.
+    pub(super) fn created_before(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
+        let state = self.group.state().borrow().clone();
+        let mut nodes = state.nodes.values();
+        let node = nodes.find(|node| (node.id == node_id || node.awaited_as.is_some()) && node.key == key)?;
+        (!node.had_session).then(|| (node.id.clone(), node.raft_id))
+    }
+}

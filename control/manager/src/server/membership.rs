@@ -1,0 +1,58 @@
+//! Receives the calls with which a manager joins Raft or a node leaves the swarm. Refuses a call to leave if the caller runs on a copy
+//! of another node's disk. Passes all other calls to `leader/{joins,members}.rs`, which have the rules, timeouts and error texts.
+
+use skep_model::{Code, Refused};
+use tonic::{Request, Response, Status};
+
+use super::Desk;
+use super::guard::{caller, source};
+use crate::leader::joins::Joining;
+use crate::leader::members::MemberError;
+use crate::rpc::wire::service::membership_server::Membership;
+use crate::rpc::wire::*;
+
+fn done() -> MembershipReply {
+    MembershipReply {
+        done: true,
+        ..Default::default()
+    }
+}
+
+fn reply(result: Result<MembershipReply, MemberError>) -> Result<Response<MembershipReply>, Status> {
+    match result {
+        Ok(reply) => Ok(Response::new(reply)),
+        Err(MemberError::NotLeading) => Ok(Response::new(MembershipReply::default())),
+        Err(error) if error.is_passing() => Err(Status::unavailable(error.to_string())),
+        Err(error) => Ok(Response::new(MembershipReply {
+            refused: Some(Refused {
+                code: Code::FailedPrecondition as i32,
+                message: error.to_string(),
+            }),
+            ..done()
+        })),
+    }
+}
+
+#[tonic::async_trait]
+impl Membership for Desk {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<MembershipReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let address = request.into_inner().manager_address;
+        let address = Some(address.as_str()).filter(|address| !address.is_empty());
+        let joining = self.lead.joins.join(&node_id, address).await;
+        reply(joining.map(|joining| MembershipReply {
+            done: joining == Joining::Voter,
+            refused: None,
+            is_catching_up: joining == Joining::CatchingUp,
+        }))
+    }
+
+    async fn leave(&self, request: Request<Nothing>) -> Result<Response<MembershipReply>, Status> {
+        let (node_id, source) = (caller(&request)?.node_id, source(&request));
+        // Who cleans a copied disk does not mean the node that it was copied from.
+        if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {
+            return Err(Status::already_exists(copied.to_string()));
+        }
+        reply(self.lead.members.leave(&node_id).await.map(|()| done()))
+    }
+}

@@ -1,0 +1,40 @@
+//! Receives the leader's heartbeats (`raft/pulse.rs`) on a dedicated thread, so that a busy manager still hears its leader. The port
+//! accepts these connections like all others, and then hands them to the thread.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use skep_common::chain;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
+
+use super::Desk;
+use super::guard::guarding;
+use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
+use crate::rpc::wire::service::raft_server::RaftServer;
+
+/// Serves until no more connections can come. To be called on that thread.
+pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
+    let incoming = ReceiverStream::new(accepted).map(take_over);
+    let serving = Server::builder()
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .layer(guarding(desk.guard.clone()))
+        .add_service(RaftServer::from_arc(desk))
+        .serve_with_incoming(incoming);
+    if let Err(error) = serving.await {
+        tracing::error!(error = %chain(&error), "pulses are not served");
+    }
+}
+
+/// Has this thread wait for the socket, instead of those that accepted it.
+fn take_over(mut stream: Stream) -> io::Result<Stream> {
+    let socket = stream.get_mut().get_mut().0;
+    let same = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
+    *socket = TcpStream::from_std(same)?;
+    Ok(stream)
+}

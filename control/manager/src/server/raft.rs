@@ -1,0 +1,126 @@
+//! Receives the Raft requests of other managers, and decides how large a snapshot may be. `raft/answer.rs` answers the requests.
+//!
+//! Each request must come from the Raft member that the caller's certificate names, and must be meant for this member.
+
+use skep_model::Subject;
+use skep_orchestrator::trust::Access;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::Desk;
+use super::guard::{Caller, caller};
+use crate::raft::admit::{admit_snapshot, stopped};
+use crate::raft::answer;
+use crate::raft::hand_over::take_over;
+use crate::raft::meet::met;
+use crate::raft::types::*;
+use crate::rpc::wire::service::raft_server::Raft;
+use crate::rpc::wire::*;
+
+/// Larger than any state; bounds what a peer can make this manager hold.
+const MAX_SNAPSHOT: usize = 1 << 30;
+
+/// A manager may speak only for itself.
+fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
+    if caller.raft_id == raft_id {
+        return Ok(());
+    }
+    let (own, node_id) = (caller.raft_id, &caller.node_id);
+    Err(Status::invalid_argument(format!(
+        "the request speaks as Raft member {raft_id}, but node {node_id} is member {own}"
+    )))
+}
+
+impl Desk {
+    /// A manager that was away may still count an earlier Raft id of this node. This member has none of that member's log, so its
+    /// answer must not count in that member's place.
+    fn is_meant(&self, to: u64) -> Result<(), Status> {
+        let own = self.group.raft_id();
+        if to == own {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "the request is for Raft member {to}, but this node is member {own} now"
+        )))
+    }
+}
+
+#[tonic::async_trait]
+impl Raft for Desk {
+    async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
+        speaks_as(&caller(&request)?, request.get_ref().vote.leader)?;
+        self.is_meant(request.get_ref().to)?;
+        let reply = answer::append(&self.group, request.into_inner()).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
+        speaks_as(&caller(&request)?, request.get_ref().vote.leader)?;
+        self.is_meant(request.get_ref().to)?;
+        let reply = answer::vote(&self.group, request.into_inner()).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotChunk>>,
+    ) -> Result<Response<SnapshotReply>, Status> {
+        let caller = request.extensions().get::<Caller>().cloned();
+        let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody sends this snapshot"))?;
+        let mut chunks = request.into_inner();
+        let first = chunks
+            .message()
+            .await?
+            .ok_or_else(|| Status::invalid_argument("an empty snapshot stream"))?;
+        let (Some(vote), Some(meta)) = (first.vote, first.meta) else {
+            return Err(Status::invalid_argument("a snapshot stream without head"));
+        };
+        speaks_as(&names.subject, vote.leader)?;
+        self.is_meant(first.to)?;
+        tracing::info!(from = names.subject.node_id, "receiving a snapshot");
+        let mut data = first.data;
+        while let Some(chunk) = chunks.message().await? {
+            if data.len() + chunk.data.len() > MAX_SNAPSHOT {
+                return Err(Status::resource_exhausted("the snapshot is too large"));
+            }
+            data.extend_from_slice(&chunk.data);
+        }
+        let meta = SnapshotMeta::from(meta);
+        let vote = Vote::from(vote);
+        admit_snapshot(&self.group, vote, meta.last_log_id, &data).await?;
+        // It took a while.
+        self.guard
+            .admit(&names, Access::Member)
+            .map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        let reply = answer::install_snapshot(&self.group, vote, meta, data).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn meet(&self, request: Request<Whereabouts>) -> Result<Response<Whereabouts>, Status> {
+        let reply = met(&self.group, &caller(&request)?, request.get_ref());
+        Ok(Response::new(reply))
+    }
+
+    async fn take_over(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let leader = self.group.leader().borrow().clone();
+        if leader.is_none_or(|leader| leader.node_id != node_id) {
+            return Err(Status::failed_precondition(
+                "only the leader gives its place away",
+            ));
+        }
+        take_over(&self.group).await.map_err(stopped)?;
+        Ok(Response::new(Nothing {}))
+    }
+
+    async fn pulse(&self, request: Request<PulseRequest>) -> Result<Response<PulseReply>, Status> {
+        speaks_as(&caller(&request)?, request.get_ref().leader)?;
+        self.is_meant(request.get_ref().to)?;
+        Ok(Response::new(answer::pulse(&self.group, request.into_inner())))
+    }
+
+    async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteReply>, Status> {
+        let raft_id = caller(&request)?.raft_id;
+        let reply = answer::pre_vote(&self.group, raft_id, request.into_inner());
+        Ok(Response::new(reply))
+    }
+}

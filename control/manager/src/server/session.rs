@@ -1,0 +1,122 @@
+//! Opens a node's session on the leader, or tells the node which manager leads. Refuses a node whose version of Skep is too old for
+//! the swarm. `leader/dispatcher.rs` handles the heartbeats, and `leader/dispatcher/feed.rs` sends the assignments.
+
+use std::pin::Pin;
+
+use skep_orchestrator::level;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::budget::Budget;
+use super::guard::{caller, source};
+use super::{Desk, first_message};
+use crate::raft::recall::hear_node;
+use crate::rpc::wire::service::dispatcher_server::Dispatcher;
+use crate::rpc::wire::*;
+use crate::rpc::{contents, pieces};
+
+/// What a `Hello` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
+const HELLO_COST: usize = 64 << 10;
+
+/// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
+async fn receive(
+    messages: &mut Streaming<NodeToManager>,
+    budget: &Budget,
+) -> Result<Option<NodeWord>, Status> {
+    while let Some(message) = messages.message().await? {
+        let Some(word) = message.word else { continue };
+        let cost = match &word {
+            NodeWord::Hello(_) => HELLO_COST,
+            NodeWord::Report(report) => report.decoded_overhead(),
+            NodeWord::Heartbeat(_) | NodeWord::Applied(_) => 0,
+        };
+        budget.spend(cost).await;
+        return Ok(Some(word));
+    }
+    Ok(None)
+}
+
+fn say(word: ManagerWord) -> ManagerToNode {
+    ManagerToNode { word: Some(word) }
+}
+
+impl Desk {
+    fn redirect(&self) -> Redirect {
+        let leader = self.group.leader().borrow().clone();
+        let moves = self.group.peers().dialer().moves();
+        let address = leader.map(|leader| moves.follow(&leader.node_id, &leader.address));
+        Redirect {
+            leader: address.unwrap_or_default(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Dispatcher for Desk {
+    type SessionStream = Pin<Box<dyn Stream<Item = Result<ManagerToNode, Status>> + Send>>;
+
+    async fn leader(&self, _: Request<Nothing>) -> Result<Response<Redirect>, Status> {
+        Ok(Response::new(self.redirect()))
+    }
+
+    async fn session(
+        &self,
+        request: Request<Streaming<NodeToManager>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let (node_id, source) = (caller(&request)?.node_id, source(&request));
+        let mut words = request.into_inner();
+        let first = first_message(&mut words, "a session begins with Hello").await?;
+        let Some(NodeWord::Hello(mut hello)) = first.word else {
+            return Err(Status::invalid_argument("a session begins with Hello"));
+        };
+        level::admits(&self.group.state().borrow(), hello.newest_level)
+            .map_err(|refused| Status::failed_precondition(refused.message))?;
+        let budget = self.guard.budget(&node_id);
+        // A redirect is cheap, and nodes ask for many during an election.
+        if self.lead.dispatcher.since().is_some() {
+            budget.spend(HELLO_COST).await;
+        }
+        if let Some(seen) = &hello.seen {
+            hear_node(&self.proposer, &node_id, seen).await;
+        }
+        let held = std::mem::take(&mut hello.held);
+        let opened = self.lead.dispatcher.open(&node_id, source, hello);
+        let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
+        let Some(mut session) = opened else {
+            let redirect = ManagerWord::Redirect(self.redirect());
+            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(say(redirect))))));
+        };
+        let lead = self.lead.clone();
+        let id = session.id;
+        tokio::spawn(async move {
+            if let Some(hello) = session.unheard {
+                lead.dispatcher.hear(&node_id, id, NodeWord::Hello(hello)).await;
+            }
+            // Ends with the node's stream, or with the session when the leader drops it.
+            while let Some(next) = session
+                .ended
+                .run_until_cancelled(receive(&mut words, &budget))
+                .await
+            {
+                match next {
+                    Ok(Some(word)) => lead.dispatcher.hear(&node_id, id, word).await,
+                    Ok(None) => break,
+                    Err(status) => {
+                        tracing::info!(node_id, error = status.message(), "a node's session failed");
+                        break;
+                    }
+                }
+            }
+            lead.dispatcher.close(&node_id, id);
+        });
+        // The welcome must come first.
+        let welcome = tokio_stream::iter(session.words.recv().await);
+        let in_parts =
+            move |word| tokio_stream::iter(contents::split(word, &held).into_iter().flat_map(pieces::cut));
+        let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.words), in_parts);
+        let later = parts.merge(ReceiverStream::new(session.orders));
+        let answers = welcome.chain(later).map(|word| Ok(say(word)));
+        Ok(Response::new(Box::pin(answers)))
+    }
+}

@@ -1,0 +1,595 @@
+//! The records (*items*) that managers send to a node. They describe tasks, networks, services, other nodes and ingress addresses.
+//! `core/assign.rs` selects each node's items. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also
+//! defines the modes of published ports (`skep.ingress.mode`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+mod encoded;
+mod items;
+
+pub use encoded::{EncodedChanges, EncodedItem};
+pub use items::{Assignments, AssignmentsKind, Item, ItemChanges, Items};
+
+use super::object::*;
+use super::spec::*;
+use crate::address::Address;
+use crate::container::Driver;
+use crate::json::{Labels, Word};
+use crate::network::IpamConfig;
+use crate::provider::ProviderStatus;
+use crate::shared::Shared;
+use crate::time::{Nanos, Timestamp};
+use crate::trust::ManagerId;
+
+/// Bytes of the largest message between nodes: an append of many entries, or a node's complete set of items.
+pub const MAX_MESSAGE: usize = 64 << 20;
+
+/// The newest log entry that a node has heard of, sealed by a manager (see `control/src/ca/proof.rs`).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Seen {
+    /// Raft index of a committed entry.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub seal: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SwarmItem {
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// The key that nodes sign their probes with.
+    #[prost(bytes = "vec", tag = "2")]
+    pub probe_key: Vec<u8>,
+    #[prost(uint32, tag = "3")]
+    pub data_path_port: u32,
+    #[prost(string, tag = "4")]
+    pub self_node_id: String,
+    #[prost(uint32, tag = "5")]
+    pub self_index: u32,
+    #[prost(string, tag = "6")]
+    pub ingress_network_id: String,
+    /// `host:port` of every manager, so that a node finds one after any of them died.
+    #[prost(string, repeated, tag = "7")]
+    pub managers: Vec<String>,
+    /// The role that the node should have: 0 for a worker, else its Raft id as a manager.
+    #[prost(uint64, tag = "8")]
+    pub raft_id: u64,
+    /// SHA-256 of the PEM of the roots that nodes trust now. A node that has other roots renews its certificate.
+    #[prost(bytes = "vec", tag = "9")]
+    pub trust_digest: Vec<u8>,
+    /// Packets of published ports are encrypted between nodes.
+    #[prost(bool, tag = "10")]
+    pub mesh_encrypted: bool,
+    /// All managers at the Raft index of this set of items. The node accepts no other node as a manager.
+    #[prost(message, repeated, tag = "11")]
+    pub manager_ids: Vec<ManagerId>,
+    /// The swarm's generation at the Raft index of this set of items.
+    #[prost(uint64, tag = "12")]
+    pub generation: u64,
+    /// Seconds that this node's clock is ahead of most others; see `Node`.
+    #[prost(int64, tag = "13")]
+    pub clock_ahead_s: i64,
+    /// A second key whose probes are accepted. Empty if there is no second key.
+    #[prost(bytes = "vec", tag = "14")]
+    pub other_probe_key: Vec<u8>,
+    /// The swarm's feature level.
+    #[prost(uint32, tag = "15")]
+    pub level: u32,
+    /// Absent: nodes serve no metrics.
+    #[prost(message, optional, tag = "16")]
+    pub metrics: Option<MetricsItem>,
+    /// This node's availability is `drain`.
+    #[prost(bool, tag = "17")]
+    pub is_drained: bool,
+    /// The user has accepted unencrypted traffic between public addresses.
+    #[prost(bool, tag = "18")]
+    pub allow_public: bool,
+}
+
+/// How every node serves metrics for Prometheus (`skep metrics on`).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MetricsItem {
+    /// Address and port, such as `0.0.0.0:7946`.
+    #[prost(string, tag = "1")]
+    pub listen: String,
+    /// Networks of the clients that may read the metrics, besides the swarm itself.
+    #[prost(message, repeated, tag = "2")]
+    pub allowed: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PeerItem {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    #[prost(string, tag = "3")]
+    pub underlay: String,
+    #[prost(string, tag = "4")]
+    pub hostname: String,
+    /// False while the managers consider the node down. The node's tasks are then in no table.
+    #[prost(bool, tag = "5")]
+    pub ready: bool,
+    /// See [`NodeDescription::mtu`].
+    #[prost(uint32, tag = "6")]
+    pub mtu: u32,
+    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the node that gets this item.
+    #[prost(message, repeated, tag = "7")]
+    pub tunnel_keys: Vec<TunnelKey>,
+    /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
+    #[prost(message, repeated, tag = "9")]
+    pub client_addresses: Vec<Address>,
+    /// See [`NodeDescription::local_address`].
+    #[prost(message, optional, tag = "10")]
+    pub local_address: Option<Address>,
+    /// The node's label `skep.network.site`.
+    #[prost(string, optional, tag = "11")]
+    pub site: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PublishedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(message, repeated, tag = "2")]
+    pub ports: Vec<PortConfig>,
+    #[prost(message, required, tag = "3")]
+    pub rows: RowsSpec,
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: Vec<PublishedTask>,
+    #[prost(string, tag = "5")]
+    pub service_name: String,
+    /// VNI of the ingress network.
+    #[prost(uint32, tag = "6")]
+    pub ingress_vni: u32,
+    #[prost(enumeration = "IngressMode", tag = "7")]
+    pub mode: i32,
+    /// The ingress address that the ports answer on. If absent, they answer on the nodes' own addresses, and on all ingress
+    /// addresses that no service asks for by name.
+    #[prost(message, optional, tag = "8")]
+    pub ingress_address: Option<Address>,
+    /// The ports accept IPv6 clients (`skep.ingress.ipv6`).
+    #[prost(bool, tag = "9")]
+    pub has_ipv6: bool,
+    /// Networks of the clients that may connect from outside; empty: everybody may.
+    #[prost(message, repeated, tag = "10")]
+    pub allowed: Vec<Address>,
+    /// All connections of one client reach one task (`skep.ingress.affinity`).
+    #[prost(bool, tag = "11")]
+    pub by_client: bool,
+}
+
+/// How a published port's packets travel (`skep.ingress.mode`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
+#[repr(i32)]
+pub enum IngressMode {
+    /// Any task; replies go back through the node the client came in through.
+    Mesh = 0,
+    /// Any task; replies leave from the task's node.
+    Dsr = 1,
+    /// Only the tasks on the node that the client connected to.
+    Local = 2,
+}
+
+impl Word for IngressMode {
+    const NAME: &'static str = "ingress mode";
+    const WORDS: &'static [(Self, &'static str)] =
+        &[(Self::Mesh, "mesh"), (Self::Dsr, "dsr"), (Self::Local, "local")];
+    const MAY_BE_EMPTY: bool = false;
+    const IN_ANY_CASE: bool = false;
+}
+
+/// An ingress address, with the nodes that may hold it and the nodes that grant its lease. The managers do not know the current holder,
+/// because the nodes agree on that among themselves.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct IngressAddressItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The number that names the address in probes. Numbers are never reused.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    #[prost(message, required, tag = "3")]
+    pub address: Address,
+    /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
+    #[prost(string, tag = "4")]
+    pub interface: String,
+    /// Rises with every change of owners or observers.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// Indexes of the nodes that may hold the address, best first.
+    #[prost(uint32, repeated, tag = "6")]
+    pub owners: Vec<u32>,
+    /// Indexes of the nodes whose majority grants the lease.
+    #[prost(uint32, repeated, tag = "7")]
+    pub observers: Vec<u32>,
+    /// Only services that name this address in their label answer on it.
+    #[prost(bool, tag = "8")]
+    pub dedicated: bool,
+    /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the address.
+    #[prost(btree_map = "uint32, message", tag = "9")]
+    pub provider: BTreeMap<u32, ProviderStatus>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PublishedTask {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    /// The task's addresses in the ingress network, one for each address family.
+    #[prost(message, repeated, tag = "2")]
+    pub addresses: Vec<Address>,
+    #[prost(uint32, tag = "3")]
+    pub node_index: u32,
+    /// The task keeps its known connections, but gets no new ones.
+    #[prost(bool, tag = "4")]
+    pub draining: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NetworkItem {
+    #[prost(string, tag = "1")]
+    pub network_id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(uint32, tag = "3")]
+    pub vni: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub ipam: Vec<IpamConfig>,
+    #[prost(bool, tag = "5")]
+    pub internal: bool,
+    #[prost(bool, tag = "6")]
+    pub attachable: bool,
+    #[prost(bool, tag = "7")]
+    pub ingress: bool,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub options: Labels,
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub labels: Labels,
+    /// The network's packets travel between nodes through WireGuard, or not at all.
+    #[prost(bool, tag = "10")]
+    pub encrypted: bool,
+    #[prost(int64, tag = "11")]
+    pub created_at: Timestamp,
+    #[prost(btree_map = "string, string", tag = "12")]
+    pub ipam_options: Labels,
+    /// The driver of a node-local network. Empty for an overlay network.
+    #[prost(string, tag = "13")]
+    pub driver: String,
+    /// The name of the node's configuration network (`--config-from`). Empty if there is none.
+    #[prost(string, tag = "14")]
+    pub config_from: String,
+}
+
+impl NetworkItem {
+    pub fn new(network: &Network, encrypted: bool) -> NetworkItem {
+        let spec = &network.spec;
+        let is_node_local = spec.is_node_local();
+        NetworkItem {
+            network_id: network.id.clone(),
+            name: spec.name.clone(),
+            vni: network.vni,
+            // A node-local network has no allocated subnets, only those that the user asked for.
+            ipam: match is_node_local {
+                true => spec.subnets().to_vec(),
+                false => network.ipam.clone(),
+            },
+            internal: spec.internal,
+            attachable: spec.attachable,
+            ingress: spec.ingress,
+            options: spec.options.clone(),
+            labels: spec.labels.clone(),
+            encrypted,
+            created_at: network.meta.created_at,
+            ipam_options: spec
+                .ipam
+                .as_ref()
+                .map(|ipam| ipam.options.clone())
+                .unwrap_or_default(),
+            driver: match is_node_local {
+                true => spec.driver.clone(),
+                false => String::new(),
+            },
+            config_from: spec.config_from.network.clone(),
+        }
+    }
+
+    /// See [`crate::NetworkSpec::is_node_local`].
+    pub fn is_node_local(&self) -> bool {
+        !self.driver.is_empty()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ServiceItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(string, tag = "2")]
+    pub network_id: String,
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// The virtual IPs, one for each address family. Empty in dnsrr mode.
+    #[prost(message, repeated, tag = "4")]
+    pub vips: Vec<Address>,
+    /// Aliases of the service on this network. An alias resolves like the service's name.
+    #[prost(string, repeated, tag = "5")]
+    pub aliases: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct EndpointItem {
+    /// Task or attachment id.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub network_id: String,
+    /// Empty for an attachment.
+    #[prost(string, tag = "3")]
+    pub service_id: String,
+    /// One for each address family.
+    #[prost(message, repeated, tag = "4")]
+    pub addresses: Vec<Address>,
+    #[prost(uint32, tag = "5")]
+    pub node_index: u32,
+    /// Names of the container itself (container name, short id, host name, an attachment's aliases).
+    #[prost(string, repeated, tag = "6")]
+    pub names: Vec<String>,
+    /// The endpoint stays reachable at its address, but no virtual IP and no name leads to it.
+    #[prost(bool, tag = "7")]
+    pub draining: bool,
+    /// The task is starting and may not listen yet. Its names resolve although `draining` is set.
+    #[prost(bool, tag = "8")]
+    pub resolves_early: bool,
+    /// The networks that the container routes for (`skep.network.sources`).
+    #[prost(message, repeated, tag = "9")]
+    pub sources: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TaskItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub service_id: String,
+    #[prost(message, required, tag = "3")]
+    pub service: Shared<Annotations>,
+    #[prost(uint64, tag = "4")]
+    pub slot: u64,
+    #[prost(message, required, tag = "5")]
+    pub spec: Shared<TaskSpec>,
+    #[prost(enumeration = "TaskState", tag = "6")]
+    pub desired_state: i32,
+    #[prost(message, repeated, tag = "7")]
+    pub networks: Vec<NetworkAttachment>,
+    #[prost(message, repeated, tag = "8")]
+    pub ports: Vec<PortConfig>,
+    /// The task's state as the managers know it. The node never reports an earlier state.
+    #[prost(enumeration = "TaskState", tag = "9")]
+    pub observed_state: i32,
+    /// Every reachable node has taken the task out of its tables, so the stop signal may be sent.
+    #[prost(bool, tag = "10")]
+    pub released: bool,
+    /// The node's host name, for templates.
+    #[prost(string, tag = "11")]
+    pub node_hostname: String,
+    /// The longest time that the stop signal waits for the task's open connections. 0 if the service is gone.
+    #[prost(int64, tag = "12")]
+    pub drain: Nanos,
+    /// The task counts as running only once it listens on a port. See `runs_when_listening` in `core/rollout.rs`.
+    #[prost(bool, tag = "13")]
+    pub runs_when_listening: bool,
+    /// The node's generic resources that the task was given.
+    #[prost(message, repeated, tag = "14")]
+    pub generic: Vec<GenericResource>,
+    /// The swarm's default log driver, for a task whose spec names no driver.
+    #[prost(message, optional, tag = "15")]
+    pub default_log_driver: Option<Driver>,
+    /// Networks of the clients that may connect to the task's ports in host mode. If empty, everybody may.
+    #[prost(message, repeated, tag = "16")]
+    pub allowed: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct AttachmentItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub network: NetworkAttachment,
+    #[prost(string, tag = "3")]
+    pub container_id: String,
+    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub links: BTreeMap<String, String>,
+    /// See [`Attachment::stopped`].
+    #[prost(bool, tag = "5")]
+    pub stopped: bool,
+}
+
+/// The gateway's own service, whose labels are the gateway's settings.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct GatewayItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: Labels,
+    /// What the host names in the gateway's labels mean. See [`ExposedItem::hosts`].
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub hosts: BTreeMap<String, HostItem>,
+}
+
+/// A service with labels for the gateway.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ExposedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// The service's labels that the gateway reads.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: Labels,
+    /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no overlay network.
+    #[prost(string, tag = "4")]
+    pub network_id: String,
+    /// Empty: the service is in no stack.
+    #[prost(string, tag = "5")]
+    pub stack: String,
+    /// What the host names in the labels mean, by name in lower case. Names outside of the swarm are absent.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub hosts: BTreeMap<String, HostItem>,
+    /// Present if the service is on the network `host`.
+    #[prost(message, optional, tag = "7")]
+    pub on_host: Option<OnHost>,
+    /// The middlewares in the labels that must not resolve to another stack.
+    #[prost(string, repeated, tag = "8")]
+    pub bound_middlewares: Vec<String>,
+    /// The load balancers in the labels that must not resolve to another stack.
+    #[prost(string, repeated, tag = "9")]
+    pub bound_load_balancers: Vec<String>,
+}
+
+/// What a host name in a label means.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostItem {
+    /// The network on which the gateway reaches the services or containers with this name.
+    #[prost(string, tag = "1")]
+    pub network_id: String,
+    /// The ids of the services or attachments with this name.
+    #[prost(string, repeated, tag = "2")]
+    pub ids: Vec<String>,
+    /// The names of the services or containers in `ids`, for users.
+    #[prost(string, tag = "3")]
+    pub meant: String,
+    /// Why the name cannot be used, for users. Empty if the name can be used.
+    #[prost(string, tag = "4")]
+    pub obstacle: String,
+}
+
+/// How the gateway reaches a service on the network `host`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct OnHost {
+    /// The tasks that take new requests.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: Vec<HostTask>,
+    /// Why the gateway must not send requests to the tasks, for users. Empty if nothing forbids that.
+    #[prost(string, tag = "2")]
+    pub obstacle: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostTask {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    #[prost(uint32, tag = "2")]
+    pub node_index: u32,
+    /// The address of the task's node.
+    #[prost(message, required, tag = "3")]
+    pub address: Address,
+}
+
+/// A certificate with its key. Like secrets, it is never written to disk on a node.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct CertificateItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// The chain and the key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub pem: Bytes,
+}
+
+/// Leaves out the key, because debug output ends up in logs.
+impl fmt::Debug for CertificateItem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CertificateItem({}, {} bytes)", self.name, self.pem.len())
+    }
+}
+
+/// What the gateway answers an ACME server that asks for a domain.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ChallengeItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub domain: String,
+    #[prost(string, tag = "3")]
+    pub authorization: String,
+}
+
+/// A DNS zone that every node answers for.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ZoneItem {
+    /// In lower case, without a dot at its end.
+    #[prost(string, tag = "1")]
+    pub name: String,
+}
+
+/// What the DNS zones need to know about a service, besides its [`PublishedItem`].
+#[derive(Clone, PartialEq, Message)]
+pub struct NamedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    /// The service's names in each zone.
+    #[prost(string, repeated, tag = "2")]
+    pub names: Vec<String>,
+    /// The ports that are published in host mode. Only nodes with a task answer on these ports.
+    #[prost(message, repeated, tag = "3")]
+    pub host_ports: Vec<PortConfig>,
+    /// Indexes of the nodes that run a task of the service.
+    #[prost(uint32, repeated, tag = "4")]
+    pub nodes: Vec<u32>,
+    #[prost(bool, tag = "5")]
+    pub is_gateway: bool,
+    /// The labels that decide which hosts the gateway answers for: a service's routes, or the gateway's settings.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub labels: Labels,
+}
+
+/// A task that has ended and is still in the swarm's history. The node keeps the task's container and log.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EndedItem {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+}
+
+impl TaskItem {
+    /// Whether the task is on a network where the node's Engine gives out the address.
+    pub fn has_node_local_network(&self) -> bool {
+        self.networks.iter().any(|network| network.addresses.is_empty())
+    }
+
+    /// Whether the task may change its own firewall and routes.
+    pub fn has_net_admin(&self) -> bool {
+        self.spec.container.capability_add.iter().any(|name| {
+            let name = name.to_ascii_uppercase();
+            ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
+        })
+    }
+
+    pub fn network_ids(&self) -> BTreeSet<String> {
+        let networks = self.networks.iter();
+        networks.map(|network| network.network_id.clone()).collect()
+    }
+
+    /// Whether the task should stop. The desired state COMPLETE does not mean that: tasks of jobs have it while they run.
+    pub fn is_leaving(&self) -> bool {
+        self.desired_state > TaskState::Complete as i32
+    }
+
+    /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go, api/naming/naming.go).
+    pub fn place(&self, node_id: &str) -> String {
+        match self.slot {
+            0 => node_id.to_string(),
+            slot => slot.to_string(),
+        }
+    }
+
+    /// Swarm's name of the task's container.
+    pub fn name(&self, node_id: &str) -> String {
+        format!("{}.{}.{}", self.service.name, self.place(node_id), self.id)
+    }
+}

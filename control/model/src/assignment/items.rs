@@ -1,0 +1,296 @@
+//! Lists all kinds of records (*items*) that managers send to a node; add new kinds here. The node stores its items on disk in the
+//! same form. This file also computes the difference between two sets of items. The fields of the items are in `model/assignment.rs`.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+use prost::encoding::{self, DecodeContext, WireType};
+use prost::{DecodeError, Enumeration, Message};
+
+use super::encoded::{EncodedChanges, EncodedItem};
+use super::{
+    AttachmentItem, CertificateItem, ChallengeItem, EndedItem, EndpointItem, ExposedItem, GatewayItem,
+    IngressAddressItem, NamedItem, NetworkItem, PeerItem, PublishedItem, ServiceItem, SwarmItem, TaskItem,
+    ZoneItem,
+};
+use crate::payload::{PayloadItem, payload_key};
+use crate::volume_backup::{RepositoryItem, VolumeJobItem};
+use crate::volume_move::MoveItem;
+use crate::volume_record::{VolumeItem, VolumeScanItem};
+use crate::volume_replication::{LeaseItem, ReplicationItem};
+
+/// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
+#[derive(Clone, PartialEq, Message)]
+pub struct Assignments {
+    #[prost(enumeration = "AssignmentsKind", tag = "1")]
+    pub kind: i32,
+    /// Raft index of the set that the changes apply to; 0 for COMPLETE.
+    #[prost(uint64, tag = "2")]
+    pub applies_to: u64,
+    /// Raft index of the resulting set.
+    #[prost(uint64, tag = "3")]
+    pub results_in: u64,
+    #[prost(message, required, tag = "4")]
+    pub changes: ItemChanges,
+    /// Stands for the peers in the resulting set. The node repeats the last digest when it opens a session.
+    #[prost(bytes, tag = "5")]
+    pub peers_digest: Vec<u8>,
+    /// The changes of this COMPLETE set apply to [`Items::kept_peers`] instead of an empty set. The leader knew the node's digest.
+    #[prost(bool, tag = "6")]
+    pub keeps_peers: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum AssignmentsKind {
+    Complete = 0,
+    Incremental = 1,
+}
+
+/// An item of any kind.
+pub trait Item {
+    fn put_into(self, items: &mut Items);
+}
+
+/// Defines [`Items`] from a list of kinds. Each line has the field's name, the type of its items, its tag, and an item's key.
+macro_rules! items {
+    ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
+        /// What a node is sent: its own tasks and attachments, the secrets and configs that its tasks use, the networks that
+        /// it hosts, and what every node needs.
+        #[derive(Clone, PartialEq, Message)]
+        pub struct Items {
+            /// Absent before the first set.
+            #[prost(message, optional, tag = "1")]
+            pub swarm: Option<SwarmItem>,
+            $(
+                $(#[$doc])*
+                #[prost(btree_map = "string, message", tag = $tag)]
+                pub $kind: BTreeMap<String, $item>,
+            )+
+        }
+
+        $(
+            impl Item for $item {
+                fn put_into(self, items: &mut Items) {
+                    let $one = &self;
+                    items.$kind.insert($key, self);
+                }
+            }
+        )+
+
+        impl Items {
+            pub fn len(&self) -> usize {
+                usize::from(self.swarm.is_some()) $(+ self.$kind.len())+
+            }
+
+            pub fn is_empty(&self) -> bool {
+                self.len() == 0
+            }
+
+            /// The changes that turn this set into `new`.
+            pub fn changes_to(&self, new: &Items) -> ItemChanges {
+                ItemChanges {
+                    put: Items {
+                        swarm: new.swarm.clone().filter(|_| new.swarm != self.swarm),
+                        $($kind: only(&new.$kind, |key, item| self.$kind.get(key) != Some(item)),)+
+                    },
+                    removed: Items {
+                        swarm: self.swarm.clone().filter(|_| new.swarm.is_none()).map(|_| SwarmItem::default()),
+                        $($kind: only(&self.$kind, |key, _| !new.$kind.contains_key(key))
+                            .into_keys()
+                            .map(|key| (key, <$item>::default()))
+                            .collect(),)+
+                    },
+                    encoded: EncodedChanges::default(),
+                }
+            }
+
+            /// Applies changes that were decoded, or made by [`Items::changes_to`].
+            pub fn apply(&mut self, changes: &ItemChanges) {
+                let ItemChanges { put, removed, encoded } = changes;
+                assert_eq!(*encoded, EncodedChanges::default(), "only a sender has encoded items");
+                self.swarm = self.swarm.take().filter(|_| removed.swarm.is_none());
+                $(for key in removed.$kind.keys() {
+                    self.$kind.remove(key);
+                })+
+                self.extend([put.clone()]);
+            }
+        }
+
+        impl Extend<Items> for Items {
+            /// If two items have the same key, the last one counts.
+            fn extend<T: IntoIterator<Item = Items>>(&mut self, others: T) {
+                for other in others {
+                    self.swarm = other.swarm.or(self.swarm.take());
+                    $(self.$kind.extend(other.$kind);)+
+                }
+            }
+        }
+    };
+}
+
+items! {
+    /// All nodes, this one included.
+    peers: PeerItem = "2", |peer| peer.node_id.clone();
+    /// All services with ports published through the mesh.
+    published: PublishedItem = "3", |service| service.service_id.clone();
+    ingress_addresses: IngressAddressItem = "4", |address| address.id.clone();
+    /// Networks that this node hosts.
+    networks: NetworkItem = "5", |network| network.network_id.clone();
+    /// Services on a network that this node hosts.
+    services: ServiceItem = "6", |service| format!("{}/{}", service.network_id, service.service_id);
+    /// Tasks and attachments of all nodes on a network that this node hosts.
+    endpoints: EndpointItem = "7", |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
+    /// This node's tasks that have not ended.
+    tasks: TaskItem = "8", |task| task.id.clone();
+    /// This node's tasks that have ended and are still in the swarm's history.
+    ended: EndedItem = "9", |task| task.task_id.clone();
+    /// This node's attachments.
+    attachments: AttachmentItem = "10", |attachment| attachment.id.clone();
+    /// Secrets and configs that this node's tasks use.
+    payloads: PayloadItem = "11", |payload| payload_key(payload.kind(), &payload.id);
+    /// The swarm's gateway. Only nodes with a task of the gateway get this item, and `exposed`, `certificates` and `challenges`.
+    gateways: GatewayItem = "12", |gateway| gateway.service_id.clone();
+    /// Services with labels that the gateway reads.
+    exposed: ExposedItem = "13", |service| service.service_id.clone();
+    certificates: CertificateItem = "14", |certificate| certificate.id.clone();
+    challenges: ChallengeItem = "15", |challenge| challenge.id.clone();
+    /// DNS zones for clients outside of the swarm.
+    zones: ZoneItem = "16", |zone| zone.name.clone();
+    /// Services that have names in the DNS zones. Empty while there is no zone.
+    named: NamedItem = "17", |service| service.service_id.clone();
+    /// Moves of volumes from or to this node.
+    moves: MoveItem = "30", |of| of.id.clone();
+    /// Backups, restores and the like that this node carries out now.
+    volume_jobs: VolumeJobItem = "31", |item| item.job.id.clone();
+    /// The backup repository. A node gets this one item only while it has `volume_jobs` or a volume to restore, and never stores it.
+    repositories: RepositoryItem = "33", |repository| repository.location.clone();
+    /// Copies of volumes from or on this node.
+    replications: ReplicationItem = "34", |replication| replication.id.clone();
+    /// The leases that this node has, or is a witness of.
+    leases: LeaseItem = "35", |lease| lease.terms.id.clone();
+    /// The volumes on this node, by name.
+    volumes: VolumeItem = "36", |volume| volume.expected.name.clone();
+    /// At most one.
+    volume_scans: VolumeScanItem = "37", |scan| scan.index.to_string();
+}
+
+/// The changes that turn one set into another.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ItemChanges {
+    /// Tag 1.
+    pub put: Items,
+    /// Tag 2. Only the keys matter; the items are empty.
+    pub removed: Items,
+    /// More items for both sets. Only the sender has them here: the receiver finds them in `put` and `removed`.
+    pub encoded: EncodedChanges,
+}
+
+impl ItemChanges {
+    pub fn is_empty(&self) -> bool {
+        self.fields()
+            .iter()
+            .all(|(_, items, more)| items.is_none() && more.is_empty())
+    }
+
+    /// An empty set is `None`, because prost builds a default item of every kind to encode a set.
+    fn fields(&self) -> [(u32, Option<&Items>, &[u8]); 2] {
+        [
+            (1, &self.put, &self.encoded.put),
+            (2, &self.removed, &self.encoded.removed),
+        ]
+        .map(|(tag, items, more)| (tag, (!items.is_empty()).then_some(items), &more[..]))
+    }
+}
+
+impl Message for ItemChanges {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        for (tag, items, more) in self.fields() {
+            encoding::encode_key(tag, WireType::LengthDelimited, buf);
+            encoding::encode_varint((items.map_or(0, Items::encoded_len) + more.len()) as u64, buf);
+            if let Some(items) = items {
+                items.encode_raw(buf);
+            }
+            buf.put_slice(more);
+        }
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        match tag {
+            1 => encoding::message::merge(wire_type, &mut self.put, buf, context),
+            2 => encoding::message::merge(wire_type, &mut self.removed, buf, context),
+            _ => encoding::skip_field(wire_type, tag, buf, context),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        let lengths = self.fields().map(|(tag, items, more)| {
+            let len = items.map_or(0, Items::encoded_len) + more.len();
+            encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len
+        });
+        lengths.iter().sum()
+    }
+
+    fn clear(&mut self) {
+        *self = ItemChanges::default();
+    }
+}
+
+impl EncodedItem {
+    /// For all kinds of items but [`SwarmItem`], which is in no map.
+    pub fn of(item: impl Item) -> EncodedItem {
+        EncodedItem(Items::of(item).encode_to_vec().into())
+    }
+}
+
+impl Item for SwarmItem {
+    fn put_into(self, items: &mut Items) {
+        items.swarm = Some(self);
+    }
+}
+
+impl Items {
+    /// A set of one item.
+    pub fn of(item: impl Item) -> Items {
+        let mut items = Items::default();
+        items.put(item);
+        items
+    }
+
+    /// Only the peers of this set, without their WireGuard keys.
+    pub fn kept_peers(&self) -> Items {
+        let mut peers = self.peers.clone();
+        peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
+        Items {
+            peers,
+            ..Items::default()
+        }
+    }
+
+    /// Adds an item, or replaces the one with its key.
+    pub fn put(&mut self, item: impl Item) {
+        item.put_into(self);
+    }
+}
+
+impl FromIterator<Items> for Items {
+    fn from_iter<T: IntoIterator<Item = Items>>(parts: T) -> Items {
+        let mut items = Items::default();
+        items.extend(parts);
+        items
+    }
+}
+
+fn only<T: Clone>(
+    items: &BTreeMap<String, T>,
+    is_chosen: impl Fn(&String, &T) -> bool,
+) -> BTreeMap<String, T> {
+    let chosen = items.iter().filter(|(key, item)| is_chosen(key, item));
+    chosen.map(|(key, item)| (key.clone(), item.clone())).collect()
+}

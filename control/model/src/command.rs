@@ -1,0 +1,578 @@
+//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here. `core/apply/` applies
+//! them.
+//!
+//! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
+
+use std::collections::BTreeMap;
+
+use prost::{Enumeration, Message, Oneof};
+
+use super::ingress::*;
+use super::join_token::*;
+use super::object::*;
+use super::payload::*;
+use super::probe_key::*;
+use super::spec::*;
+use super::volume_backup::*;
+use super::volume_move::*;
+use super::volume_record::*;
+use crate::address::Address;
+use crate::cluster::ClusterSpec;
+use crate::cron::RunService;
+use crate::network::NetworkSpec;
+use crate::time::Timestamp;
+use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
+
+/// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
+#[derive(Clone, PartialEq, Message)]
+pub struct Command {
+    /// Proposer's time.
+    #[prost(int64, tag = "1")]
+    pub now: Timestamp,
+    #[prost(
+        oneof = "Change",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
+    )]
+    pub change: Option<Change>,
+    /// Distinguishes a repeated command from a new command with the same content.
+    #[prost(message, optional, tag = "30")]
+    pub ticket: Option<Ticket>,
+}
+
+/// The number of a command.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Ticket {
+    /// A random number that a manager draws at each start.
+    #[prost(fixed64, tag = "1")]
+    pub proposer: u64,
+    /// Counts the proposer's commands.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The proposer no longer needs the answers to commands with a lower number.
+    #[prost(uint64, tag = "3")]
+    pub first_waiting: u64,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Change {
+    #[prost(message, tag = "2")]
+    InitCluster(Box<InitCluster>),
+    #[prost(message, tag = "3")]
+    UpdateCluster(UpdateCluster),
+    #[prost(message, tag = "4")]
+    CreateNode(CreateNode),
+    #[prost(message, tag = "5")]
+    UpdateNode(UpdateNode),
+    #[prost(message, tag = "6")]
+    ReportNode(ReportNode),
+    #[prost(message, tag = "7")]
+    RemoveNode(RemoveNode),
+    #[prost(message, tag = "8")]
+    CreateService(CreateService),
+    #[prost(message, tag = "9")]
+    UpdateService(UpdateService),
+    #[prost(message, tag = "10")]
+    RemoveService(RemoveService),
+    #[prost(message, tag = "11")]
+    CreateNetwork(CreateNetwork),
+    #[prost(message, tag = "12")]
+    RemoveNetwork(RemoveNetwork),
+    #[prost(message, tag = "13")]
+    PlanTasks(PlanTasks),
+    #[prost(message, tag = "14")]
+    ReportTasks(ReportTasks),
+    #[prost(message, tag = "15")]
+    CreateAttachment(CreateAttachment),
+    #[prost(message, tag = "16")]
+    UpdateAttachment(UpdateAttachment),
+    #[prost(message, tag = "17")]
+    CreateIngressAddress(CreateIngressAddress),
+    #[prost(message, tag = "18")]
+    RemoveIngressAddress(RemoveIngressAddress),
+    #[prost(message, tag = "19")]
+    RankIngressAddresses(RankIngressAddresses),
+    #[prost(message, tag = "20")]
+    MoveIngressAddress(MoveIngressAddress),
+    #[prost(message, tag = "21")]
+    RaiseLevel(RaiseLevel),
+    #[prost(message, tag = "22")]
+    ForceNewCluster(ForceNewCluster),
+    #[prost(message, tag = "23")]
+    FinishRootRotation(FinishRootRotation),
+    #[prost(message, tag = "24")]
+    CreatePayload(CreatePayload),
+    #[prost(message, tag = "25")]
+    UpdatePayload(UpdatePayload),
+    #[prost(message, tag = "26")]
+    RemovePayload(RemovePayload),
+    #[prost(message, tag = "27")]
+    CreateJoinToken(CreateJoinToken),
+    #[prost(message, tag = "28")]
+    RemoveJoinToken(RemoveJoinToken),
+    #[prost(message, tag = "29")]
+    TurnProbeKey(TurnProbeKey),
+    #[prost(message, tag = "31")]
+    RunService(RunService),
+    #[prost(message, tag = "50")]
+    ImportService(Box<ImportService>),
+    #[prost(message, tag = "44")]
+    StartMoves(StartMoves),
+    #[prost(message, tag = "41")]
+    CancelMove(CancelMove),
+    #[prost(message, tag = "42")]
+    ReportMove(ReportMove),
+    #[prost(message, tag = "43")]
+    ForgetVolume(ForgetVolume),
+    #[prost(message, tag = "60")]
+    SetBackupRepository(Box<SetBackupRepository>),
+    #[prost(message, tag = "61")]
+    SetBackupPassword(SetBackupPassword),
+    #[prost(message, tag = "62")]
+    StartVolumeJob(VolumeJob),
+    #[prost(message, tag = "63")]
+    CancelVolumeJob(CancelVolumeJob),
+    #[prost(message, tag = "64")]
+    ReportVolumeJob(ReportVolumeJob),
+    #[prost(message, tag = "65")]
+    SetReplicationInterval(SetReplicationInterval),
+    #[prost(message, tag = "66")]
+    PlanReplication(PlanReplication),
+    #[prost(message, tag = "67")]
+    ReportReplication(ReportReplication),
+    #[prost(message, tag = "68")]
+    ReportLease(ReportLease),
+    #[prost(message, tag = "69")]
+    ReportVolumes(ReportVolumes),
+    #[prost(message, tag = "70")]
+    ChooseVolume(ChooseVolume),
+    #[prost(message, tag = "71")]
+    ImportVolumes(ImportVolumes),
+}
+
+/// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
+#[derive(Clone, PartialEq, Message)]
+pub struct InitCluster {
+    /// `apply` fills in `meta`.
+    #[prost(message, required, tag = "1")]
+    pub cluster: Cluster,
+    /// `apply` fills in `meta`, `index` and `raft_id`.
+    #[prost(message, required, tag = "2")]
+    pub node: Node,
+    #[prost(string, tag = "3")]
+    pub ingress_network_id: String,
+    /// `10.255.0.0/16` unless told otherwise.
+    #[prost(string, tag = "4")]
+    pub ingress_subnet: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct UpdateCluster {
+    /// The version the client saw; 0 = unconditional (internal writers only).
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, optional, tag = "2")]
+    pub spec: Option<ClusterSpec>,
+    #[prost(string, optional, tag = "3")]
+    pub worker_token: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    pub manager_token: Option<String>,
+    /// The new unlock key. Used only if this change turns autolock on, or sets `rotate_unlock_key`.
+    #[prost(string, optional, tag = "5")]
+    pub unlock_key: Option<String>,
+    #[prost(bool, tag = "6")]
+    pub rotate_unlock_key: bool,
+    /// Begins a rotation of the root certificate, and cancels any rotation that is under way.
+    #[prost(message, optional, tag = "7")]
+    pub root_rotation: Option<RootRotation>,
+}
+
+/// Makes one manager the only manager. All other managers become workers.
+#[derive(Clone, PartialEq, Message)]
+pub struct ForceNewCluster {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    /// `host:port`.
+    #[prost(string, tag = "2")]
+    pub manager_address: String,
+    /// Replaces [`Cluster::seen_key`], because nodes may have seen more of the log than this manager has.
+    #[prost(bytes = "vec", tag = "3")]
+    pub seen_key: Vec<u8>,
+    /// The generation of a swarm that continued without this manager. The new generation is higher.
+    #[prost(uint64, tag = "4")]
+    pub after: u64,
+}
+
+/// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if another rotation has begun.
+#[derive(Clone, PartialEq, Message)]
+pub struct FinishRootRotation {
+    /// PEM of the root that takes over.
+    #[prost(string, tag = "1")]
+    pub ca_cert: String,
+    #[prost(string, tag = "2")]
+    pub worker_token: String,
+    #[prost(string, tag = "3")]
+    pub manager_token: String,
+}
+
+/// Answered with the numbers in [`Applied::node_index`] and [`Applied::raft_id`].
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateNode {
+    /// `apply` fills in `meta`, `index` and, for a manager, `raft_id`.
+    #[prost(message, required, tag = "1")]
+    pub node: Node,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct UpdateNode {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, required, tag = "3")]
+    pub spec: NodeSpec,
+}
+
+/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version rises only if a fact changes.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReportNode {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(enumeration = "NodeState", optional, tag = "2")]
+    pub state: Option<i32>,
+    #[prost(string, optional, tag = "3")]
+    pub message: Option<String>,
+    #[prost(message, optional, tag = "4")]
+    pub description: Option<NodeDescription>,
+    #[prost(string, optional, tag = "5")]
+    pub address: Option<String>,
+    #[prost(string, optional, tag = "6")]
+    pub data_path_address: Option<String>,
+    #[prost(string, optional, tag = "7")]
+    pub manager_address: Option<String>,
+    /// The node has left Raft, which completes its demotion to a worker.
+    #[prost(bool, tag = "8")]
+    pub demoted: bool,
+    #[prost(bytes = "vec", optional, tag = "9")]
+    pub trust_digest: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "10")]
+    pub issuer_digest: Option<Vec<u8>>,
+    #[prost(uint32, optional, tag = "11")]
+    pub newest_level: Option<u32>,
+    #[prost(message, optional, tag = "12")]
+    pub renewed: Option<Renewed>,
+    /// The node leaves the swarm.
+    #[prost(bool, tag = "13")]
+    pub leaves: bool,
+    #[prost(int64, optional, tag = "14")]
+    pub clock_ahead_s: Option<i64>,
+    #[prost(bool, optional, tag = "15")]
+    pub is_cut_off: Option<bool>,
+}
+
+/// Applies later commands by the rules of this level. Refused while some node does not know the level.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RaiseLevel {
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+}
+
+/// The node got a new certificate. Both fields are the SHA-256 of a public key.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Renewed {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    /// The key of the certificate with which the node asked for renewal.
+    #[prost(bytes = "vec", tag = "2")]
+    pub former_key: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveNode {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateService {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub spec: ServiceSpec,
+}
+
+/// Creates a service of a Docker swarm together with the history of its tasks. This is a single command, because the planners must
+/// never see the service without its history: they would start a database on an empty volume, or run a finished job again.
+#[derive(Clone, PartialEq, Message)]
+pub struct ImportService {
+    /// `apply` takes the id, both specs, the published ports, the time of creation and `import`.
+    #[prost(message, required, tag = "1")]
+    pub service: Service,
+    /// Tasks that have ended, and the successors that wait for the nodes with their data.
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: Vec<Task>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct UpdateService {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, required, tag = "3")]
+    pub spec: ServiceSpec,
+    /// Swap spec and previous spec instead of taking `spec`.
+    #[prost(bool, tag = "4")]
+    pub rollback: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveService {
+    #[prost(string, tag = "1")]
+    pub id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateNetwork {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub spec: NetworkSpec,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveNetwork {
+    #[prost(string, tag = "1")]
+    pub id: String,
+}
+
+/// The steps that the leader has planned. A step whose premise no longer holds is skipped, and the next round plans again.
+#[derive(Clone, PartialEq, Message)]
+pub struct PlanTasks {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: Vec<TaskStep>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TaskStep {
+    #[prost(oneof = "TaskAction", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20, 21")]
+    pub action: Option<TaskAction>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum TaskAction {
+    /// `apply` allocates the task's addresses. If a network is full, the task stays NEW and shows the reason.
+    #[prost(message, tag = "1")]
+    Create(CreateTask),
+    #[prost(message, tag = "2")]
+    Assign(AssignTask),
+    #[prost(message, tag = "3")]
+    Desire(DesireTask),
+    /// The scheduler's explanation for a task that stays pending.
+    #[prost(message, tag = "4")]
+    Explain(ExplainTask),
+    #[prost(string, tag = "5")]
+    Delete(String),
+    #[prost(message, tag = "6")]
+    UpdateStatus(SetUpdateStatus),
+    /// Tries again to allocate addresses for a task that got none when it was created.
+    #[prost(string, tag = "7")]
+    Allocate(String),
+    /// Gives up a task whose node has been down too long.
+    #[prost(string, tag = "8")]
+    Orphan(String),
+    /// Rejects a task whose node no longer meets its constraints or lacks its resources.
+    #[prost(string, tag = "9")]
+    Evict(String),
+    #[prost(message, tag = "10")]
+    Connect(ConnectTask),
+    #[prost(message, tag = "11")]
+    Run(RunService),
+    #[prost(message, tag = "20")]
+    Move(AdvanceMove),
+    /// Issues a new generation for the volume with this id, because its data has vanished.
+    #[prost(string, tag = "21")]
+    RecoverVolume(String),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateTask {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub service_id: String,
+    #[prost(uint64, tag = "3")]
+    pub slot: u64,
+    #[prost(enumeration = "TaskState", tag = "4")]
+    pub desired_state: i32,
+    #[prost(int64, tag = "5")]
+    pub start_not_before: Timestamp,
+    /// The service's update watches the task, and counts an early end as a failure.
+    #[prost(bool, tag = "6")]
+    pub by_update: bool,
+    /// The slot's running task stays until the new task runs (start-first).
+    #[prost(bool, tag = "7")]
+    pub beside: bool,
+    /// The task's node, for a service that has one task on each node. Such a task has no slot.
+    #[prost(string, tag = "8")]
+    pub node_id: String,
+    /// The task replaces a running task on a crowded node (`skep.rebalance`).
+    #[prost(bool, tag = "9")]
+    pub moves: bool,
+    /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest run.
+    #[prost(uint64, optional, tag = "10")]
+    pub job_iteration: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct AssignTask {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+    /// The node's generic resources that the task gets.
+    #[prost(message, repeated, tag = "3")]
+    pub generic: Vec<GenericResource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DesireTask {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(enumeration = "TaskState", tag = "2")]
+    pub desired_state: i32,
+}
+
+/// A task of the gateway joins networks and leaves others, while it runs.
+#[derive(Clone, PartialEq, Message)]
+pub struct ConnectTask {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, repeated, tag = "2")]
+    pub joined: Vec<String>,
+    #[prost(string, repeated, tag = "3")]
+    pub left: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ExplainTask {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub err: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SetUpdateStatus {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(message, optional, tag = "2")]
+    pub status: Option<UpdateStatus>,
+    /// The step is skipped unless the service has this version. 0 matches any version.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// Set when an update begins: the number of slots to replace.
+    #[prost(uint64, optional, tag = "4")]
+    pub begins: Option<u64>,
+    /// Restores the previous spec. The service has no previous spec afterwards.
+    #[prost(bool, tag = "5")]
+    pub rollback: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ReportTasks {
+    /// Reports about tasks of other nodes are ignored.
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(message, repeated, tag = "2")]
+    pub reports: Vec<TaskReport>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TaskReport {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    #[prost(message, required, tag = "2")]
+    pub status: TaskStatus,
+}
+
+/// Apply allocates the address; the answer carries it in [`Applied::address`].
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateAttachment {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+    /// Id or name.
+    #[prost(string, tag = "3")]
+    pub network: String,
+    #[prost(string, repeated, tag = "4")]
+    pub names: Vec<String>,
+    /// The requested IPv4 address (`docker run --ip`), or empty.
+    #[prost(string, tag = "5")]
+    pub address: String,
+    /// The requested IPv6 address (`docker run --ip6`), or empty.
+    #[prost(string, tag = "6")]
+    pub address_v6: String,
+    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub links: BTreeMap<String, String>,
+    /// The container's label `skep.network.sources`.
+    #[prost(string, optional, tag = "8")]
+    pub sources: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct UpdateAttachment {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+    #[prost(string, optional, tag = "3")]
+    pub container_id: Option<String>,
+    #[prost(bool, tag = "4")]
+    pub remove: bool,
+    /// See `Attachment::stopped`.
+    #[prost(bool, optional, tag = "5")]
+    pub stopped: Option<bool>,
+}
+
+/// The answer of apply.
+#[derive(Clone, PartialEq, Message)]
+pub struct Applied {
+    /// Raft index of the entry.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(message, optional, tag = "2")]
+    pub refused: Option<Refused>,
+    #[prost(uint32, tag = "3")]
+    pub node_index: u32,
+    #[prost(uint64, tag = "4")]
+    pub raft_id: u64,
+    #[prost(message, optional, tag = "5")]
+    pub address: Option<Address>,
+}
+
+/// Why a command changed nothing. `message` is Swarm's text, without the `rpc error: ...` prefix.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Refused {
+    #[prost(enumeration = "Code", tag = "1")]
+    pub code: i32,
+    #[prost(string, tag = "2")]
+    pub message: String,
+}
+
+/// gRPC status codes that the control API uses (the API maps them to HTTP as moby daemon/server/httpstatus does).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Code {
+    Unknown = 0,
+    InvalidArgument = 3,
+    NotFound = 5,
+    AlreadyExists = 6,
+    PermissionDenied = 7,
+    FailedPrecondition = 9,
+    Unimplemented = 12,
+    Unavailable = 14,
+}

@@ -1,0 +1,403 @@
+//! The container options of a service, such as environment, mounts and health check. Both the API and the storage use these types. Add
+//! new options here first. Resources, restart policy and placement are in `model/spec.rs`.
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+use serde::{Deserialize, Serialize};
+
+use crate::json::{Labels, Word, Words, base64, is_empty};
+use crate::payload::{PayloadReference, configs, secrets};
+use crate::time::Nanos;
+
+/// moby api/types/swarm/container.go.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ContainerSpec {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub image: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub labels: Labels,
+    /// The entry point.
+    #[prost(string, repeated, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub command: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub args: Vec<String>,
+    #[prost(string, tag = "5")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub hostname: String,
+    #[prost(string, repeated, tag = "6")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub env: Vec<String>,
+    #[prost(string, tag = "7")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub dir: String,
+    #[prost(string, tag = "8")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub user: String,
+    #[prost(string, repeated, tag = "9")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub groups: Vec<String>,
+    #[prost(message, optional, tag = "10")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub privileges: Option<Privileges>,
+    #[prost(bool, optional, tag = "11")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub init: Option<bool>,
+    #[prost(string, tag = "12")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub stop_signal: String,
+    #[prost(bool, tag = "13")]
+    #[serde(rename = "TTY", skip_serializing_if = "is_empty")]
+    pub tty: bool,
+    #[prost(bool, tag = "14")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub open_stdin: bool,
+    #[prost(bool, tag = "15")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub read_only: bool,
+    #[prost(message, repeated, tag = "16")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub mounts: Vec<Mount>,
+    #[prost(int64, optional, tag = "17")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_grace_period: Option<Nanos>,
+    #[prost(message, optional, tag = "18")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthcheck: Option<HealthConfig>,
+    /// Lines for /etc/hosts, in the API's form `IP name alias...`.
+    #[prost(string, repeated, tag = "19")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub hosts: Vec<String>,
+    #[prost(message, optional, tag = "20")]
+    #[serde(rename = "DNSConfig", skip_serializing_if = "Option::is_none")]
+    pub dns: Option<DnsConfig>,
+    #[prost(message, repeated, tag = "21")]
+    #[serde(with = "secrets", skip_serializing_if = "is_empty")]
+    pub secrets: Vec<PayloadReference>,
+    #[prost(message, repeated, tag = "22")]
+    #[serde(with = "configs", skip_serializing_if = "is_empty")]
+    pub configs: Vec<PayloadReference>,
+    /// Always `default`: the other values are for Windows containers.
+    #[prost(string, tag = "23")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub isolation: String,
+    #[prost(btree_map = "string, string", tag = "24")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub sysctls: Labels,
+    #[prost(string, repeated, tag = "25")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub capability_add: Vec<String>,
+    #[prost(string, repeated, tag = "26")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub capability_drop: Vec<String>,
+    #[prost(message, repeated, tag = "27")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub ulimits: Vec<Ulimit>,
+    #[prost(int64, tag = "28")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub oom_score_adj: i64,
+    /// `X-Registry-Auth` of the create or update (PullOptions in swarmkit). The API never shows it.
+    #[prost(string, optional, tag = "29")]
+    #[serde(skip)]
+    pub registry_auth: Option<String>,
+}
+
+/// Security options. An absent option has the Engine's default.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Privileges {
+    /// Only for Windows containers, so always absent. The API shows it as `null`, as Swarm does.
+    #[prost(message, optional, tag = "1")]
+    pub credential_spec: Option<CredentialSpec>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(rename = "SELinuxContext")]
+    pub selinux: Option<SelinuxContext>,
+    #[prost(message, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seccomp: Option<Seccomp>,
+    #[prost(message, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_armor: Option<AppArmor>,
+    #[prost(bool, tag = "5")]
+    pub no_new_privileges: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CredentialSpec {
+    #[prost(string, tag = "1")]
+    pub config: String,
+    #[prost(string, tag = "2")]
+    pub file: String,
+    #[prost(string, tag = "3")]
+    pub registry: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct SelinuxContext {
+    #[prost(bool, tag = "1")]
+    pub disable: bool,
+    #[prost(string, tag = "2")]
+    pub user: String,
+    #[prost(string, tag = "3")]
+    pub role: String,
+    #[prost(string, tag = "4")]
+    #[serde(rename = "Type")]
+    pub kind: String,
+    #[prost(string, tag = "5")]
+    pub level: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Seccomp {
+    #[prost(enumeration = "SeccompMode", tag = "1")]
+    #[serde(with = "Words::<SeccompMode>")]
+    pub mode: i32,
+    /// JSON text of a custom profile.
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(with = "base64", skip_serializing_if = "is_empty")]
+    pub profile: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum SeccompMode {
+    Default = 0,
+    Unconfined = 1,
+    Custom = 2,
+}
+
+impl Word for SeccompMode {
+    const NAME: &'static str = "Seccomp.Mode";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Default, "default"),
+        (Self::Unconfined, "unconfined"),
+        (Self::Custom, "custom"),
+    ];
+}
+
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AppArmor {
+    #[prost(enumeration = "AppArmorMode", tag = "1")]
+    #[serde(with = "Words::<AppArmorMode>")]
+    pub mode: i32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum AppArmorMode {
+    Default = 0,
+    Disabled = 1,
+}
+
+impl Word for AppArmorMode {
+    const NAME: &'static str = "AppArmor.Mode";
+    const WORDS: &'static [(Self, &'static str)] =
+        &[(Self::Default, "default"), (Self::Disabled, "disabled")];
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DnsConfig {
+    #[prost(string, repeated, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub nameservers: Vec<String>,
+    #[prost(string, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub search: Vec<String>,
+    #[prost(string, repeated, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub options: Vec<String>,
+}
+
+/// moby api/types/mount/mount.go.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Mount {
+    #[prost(enumeration = "MountKind", tag = "1")]
+    #[serde(rename = "Type", with = "Words::<MountKind>")]
+    pub kind: i32,
+    #[prost(string, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub source: String,
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub target: String,
+    #[prost(bool, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub read_only: bool,
+    #[prost(message, required, tag = "5")]
+    #[serde(rename = "BindOptions", skip_serializing_if = "is_empty")]
+    pub bind: BindOptions,
+    #[prost(message, required, tag = "6")]
+    #[serde(rename = "VolumeOptions", skip_serializing_if = "is_empty")]
+    pub volume: VolumeOptions,
+    #[prost(message, required, tag = "7")]
+    #[serde(rename = "TmpfsOptions", skip_serializing_if = "is_empty")]
+    pub tmpfs: TmpfsOptions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum MountKind {
+    Bind = 0,
+    Volume = 1,
+    Tmpfs = 2,
+}
+
+impl Word for MountKind {
+    const NAME: &'static str = "MountType";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Bind, "bind"),
+        (Self::Volume, "volume"),
+        (Self::Tmpfs, "tmpfs"),
+    ];
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BindOptions {
+    #[prost(enumeration = "Propagation", tag = "1")]
+    #[serde(with = "Words::<Propagation>", skip_serializing_if = "is_empty")]
+    pub propagation: i32,
+    #[prost(bool, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub non_recursive: bool,
+    /// Creates the source if it does not exist.
+    #[prost(bool, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub create_mountpoint: bool,
+    #[prost(bool, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub read_only_non_recursive: bool,
+    #[prost(bool, tag = "5")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub read_only_force_recursive: bool,
+}
+
+/// Whether mounts made later on the host show in the container, and the other way round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Propagation {
+    /// The Engine's default.
+    Default = 0,
+    Private = 1,
+    Rprivate = 2,
+    Shared = 3,
+    Rshared = 4,
+    Slave = 5,
+    Rslave = 6,
+}
+
+impl Word for Propagation {
+    const NAME: &'static str = "MountPropagation";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Default, ""),
+        (Self::Private, "private"),
+        (Self::Rprivate, "rprivate"),
+        (Self::Shared, "shared"),
+        (Self::Rshared, "rshared"),
+        (Self::Slave, "slave"),
+        (Self::Rslave, "rslave"),
+    ];
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumeOptions {
+    #[prost(bool, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub no_copy: bool,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub labels: Labels,
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub subpath: String,
+    /// The `local` driver if the name is empty.
+    #[prost(message, required, tag = "4")]
+    #[serde(rename = "DriverConfig", skip_serializing_if = "is_empty")]
+    pub driver: Driver,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TmpfsOptions {
+    /// Bytes; 0 = without limit.
+    #[prost(int64, tag = "1")]
+    #[serde(rename = "SizeBytes", skip_serializing_if = "is_empty")]
+    pub size: i64,
+    /// Permissions; 0 = the Engine's default.
+    #[prost(uint32, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub mode: u32,
+    #[prost(message, repeated, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub options: Vec<TmpfsOption>,
+}
+
+/// A flag, or a name and its value.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(transparent)]
+pub struct TmpfsOption {
+    #[prost(string, repeated, tag = "1")]
+    pub words: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Ulimit {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub soft: i64,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub hard: i64,
+}
+
+/// A driver for logs, volumes or templates, with its options.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Driver {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub options: Labels,
+}
+
+/// moby api/types/container HealthConfig. A member that is zero or empty has the image's value, or else the Engine's default.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HealthConfig {
+    /// `NONE`, or `CMD` with arguments, or `CMD-SHELL` with a line.
+    #[prost(string, repeated, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub test: Vec<String>,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub interval: Nanos,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub timeout: Nanos,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub retries: i64,
+    #[prost(int64, tag = "5")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub start_period: Nanos,
+    #[prost(int64, tag = "6")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub start_interval: Nanos,
+}

@@ -1,0 +1,127 @@
+//! The state that managers store for each service that has a cron schedule. This state records the scheduled times that were handled,
+//! and the results of the last runs. This file also defines the command that starts or ends a run. `core/cron.rs` interprets the
+//! labels.
+
+use prost::{Enumeration, Message};
+
+use crate::json::Word;
+use crate::time::Timestamp;
+
+/// Only for services with a schedule.
+#[derive(Clone, PartialEq, Message)]
+pub struct CronStatus {
+    /// The newest scheduled time that was decided. No later decision may concern this time or an earlier time. Until the first decision,
+    /// this is the time at which the schedule came into force.
+    #[prost(int64, tag = "1")]
+    pub decided: Timestamp,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub runs: Vec<Run>,
+}
+
+impl CronStatus {
+    /// The runs that have not ended.
+    pub fn running(&self) -> impl DoubleEndedIterator<Item = &Run> {
+        self.runs.iter().filter(|run| run.state() == RunState::Running)
+    }
+}
+
+/// A run, or a series of scheduled times without a run.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Run {
+    /// The scheduled time. For a run that was started by hand, the time of the request.
+    #[prost(int64, tag = "1")]
+    pub tick: Timestamp,
+    /// The first of several consecutive times without a run. `tick` is the last of these times.
+    #[prost(int64, tag = "2")]
+    pub first_tick: Timestamp,
+    #[prost(bool, tag = "3")]
+    pub by_hand: bool,
+    #[prost(enumeration = "RunState", tag = "4")]
+    pub state: i32,
+    /// 0 if the run never started.
+    #[prost(int64, tag = "5")]
+    pub started_at: Timestamp,
+    /// 0 until the run has ended.
+    #[prost(int64, tag = "6")]
+    pub ended_at: Timestamp,
+    /// Why the run did not complete.
+    #[prost(string, tag = "7")]
+    pub text: String,
+    /// The `job_iteration` of the run's tasks.
+    #[prost(uint64, tag = "8")]
+    pub iteration: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum RunState {
+    Running = 0,
+    Complete = 1,
+    Failed = 2,
+    /// The next run stopped this run.
+    Replaced = 3,
+    /// No run started, because the previous run had not ended.
+    Skipped = 4,
+    /// No run started, because no manager led the swarm in time.
+    Missed = 5,
+}
+
+impl Word for RunState {
+    const NAME: &'static str = "run state";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Running, "running"),
+        (Self::Complete, "complete"),
+        (Self::Failed, "failed"),
+        (Self::Replaced, "replaced"),
+        (Self::Skipped, "skipped"),
+        (Self::Missed, "missed"),
+    ];
+}
+
+/// Starts a run, records that a scheduled time has no run, or records how a run ended.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RunService {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    /// RUNNING starts a run.
+    #[prost(enumeration = "RunState", tag = "2")]
+    pub state: i32,
+    /// The scheduled time to decide, which must be later than all decided times. 0 for a run that is started by hand.
+    #[prost(int64, tag = "3")]
+    pub tick: Timestamp,
+    /// The first of several times without a run.
+    #[prost(int64, tag = "4")]
+    pub first_tick: Timestamp,
+    /// The iteration of the run that ended.
+    #[prost(uint64, tag = "5")]
+    pub iteration: u64,
+    #[prost(string, tag = "6")]
+    pub text: String,
+    /// What happens to an unfinished run when the next run is due.
+    #[prost(enumeration = "Concurrency", tag = "7")]
+    pub concurrency: i32,
+    /// How many runs the history keeps.
+    #[prost(uint32, tag = "8")]
+    pub kept: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Concurrency {
+    /// The old run continues, and no new run starts.
+    Forbid = 0,
+    /// The old run continues beside the new run.
+    Allow = 1,
+    /// The old run is stopped.
+    Replace = 2,
+}
+
+impl Word for Concurrency {
+    const NAME: &'static str = "concurrency";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Forbid, "forbid"),
+        (Self::Allow, "allow"),
+        (Self::Replace, "replace"),
+    ];
+}

@@ -1,0 +1,194 @@
+//! Holds the tasks, networks and other items that the managers assigned to this node. Rejects an update that is based on a different
+//! version of this set ("assignments apply to index"). Also decides when the node counts as ready after a join.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::TaskStatus;
+use crate::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskItem};
+
+/// The statuses that this node reports for its tasks, by task id.
+pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
+
+/// The items that are assigned to this node, at one index. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Desired {
+    /// This node's id; empty while it is in no swarm.
+    pub node_id: String,
+    pub items: Arc<Items>,
+    /// Raft index of the set; 0 before the first set.
+    pub index: u64,
+    /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from `items`.
+    pub complete: bool,
+}
+
+/// The message does not fit the set this node has: the stream starts anew.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("assignments apply to index {applies_to}, this node has {have}")]
+pub struct Mismatch {
+    pub applies_to: u64,
+    pub have: u64,
+}
+
+impl Desired {
+    /// The set after one message of the stream.
+    ///
+    /// # Errors
+    /// [`Mismatch`] when the changes belong to another set, or when no COMPLETE set came first.
+    pub fn folded(&self, message: &Assignments) -> Result<Desired, Mismatch> {
+        let complete = message.kind == AssignmentsKind::Complete as i32;
+        let mismatch = Mismatch {
+            applies_to: message.applies_to,
+            have: self.index,
+        };
+        if !complete && (!self.complete || message.applies_to != self.index) {
+            return Err(mismatch);
+        }
+        let mut items = match complete {
+            true if message.keeps_peers => self.items.kept_peers(),
+            true => Items::default(),
+            false => (*self.items).clone(),
+        };
+        items.apply(&message.changes);
+        Ok(Desired {
+            node_id: self.node_id.clone(),
+            items: Arc::new(items),
+            index: message.results_in,
+            complete: true,
+        })
+    }
+
+    /// One of this node's tasks.
+    pub fn task(&self, id: &str) -> Option<&TaskItem> {
+        self.items.tasks.get(id)
+    }
+
+    /// The managers that this set lists. `None` if it has no such list yet.
+    pub fn managers(&self) -> Option<Managers> {
+        let swarm = self
+            .items
+            .swarm
+            .as_ref()
+            .filter(|swarm| !swarm.managers.is_empty())?;
+        let at = Moment {
+            generation: swarm.generation,
+            index: self.index,
+        };
+        Some(Managers {
+            addresses: swarm.managers.clone(),
+            roster: Roster {
+                at,
+                managers: swarm.manager_ids.clone(),
+            },
+        })
+    }
+
+    /// Address by which the data plane reaches a node.
+    pub fn underlay_of(&self, node_id: &str) -> Option<&str> {
+        self.items.peers.get(node_id).map(|peer| peer.underlay.as_str())
+    }
+
+    /// Changes this node's address in the set, without waiting for the managers to confirm it.
+    pub fn move_to(&mut self, address: String) {
+        if let Some(own) = Arc::make_mut(&mut self.items).peers.get_mut(&self.node_id) {
+            own.underlay = address;
+        }
+    }
+
+    /// Whether the managers have confirmed this node's session.
+    pub fn is_ready(&self) -> bool {
+        let own = self.items.peers.get(&self.node_id);
+        self.complete && own.is_some_and(|own| own.ready)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{NetworkItem, PeerItem};
+
+    fn items(names: &[u8]) -> Items {
+        let item = |n: &u8| {
+            Items::of(NetworkItem {
+                network_id: format!("n{}", n % 8),
+                vni: u32::from(*n),
+                ..NetworkItem::default()
+            })
+        };
+        names.iter().map(item).collect()
+    }
+
+    fn message(kind: AssignmentsKind, from: u64, to: u64, old: &Items, new: &Items) -> Assignments {
+        Assignments {
+            kind: kind as i32,
+            applies_to: from,
+            results_in: to,
+            changes: old.changes_to(new),
+            ..Assignments::default()
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn incremental_messages_fold_to_the_complete_set(steps in prop::collection::vec(prop::collection::vec(0u8..32, 0..6), 1..6)) {
+            let sets: Vec<Items> = steps.iter().map(|s| items(s)).collect();
+            let first = message(AssignmentsKind::Complete, 0, 1, &Items::default(), &sets[0]);
+            let mut desired = Desired::default().folded(&first).unwrap();
+            for (n, pair) in sets.windows(2).enumerate() {
+                let n = n as u64 + 1;
+                let next = message(AssignmentsKind::Incremental, n, n + 1, &pair[0], &pair[1]);
+                desired = desired.folded(&next).unwrap();
+            }
+            prop_assert_eq!(&*desired.items, sets.last().unwrap());
+            prop_assert_eq!(desired.index, sets.len() as u64);
+        }
+    }
+
+    #[test]
+    fn a_complete_set_keeps_the_peers_only_if_it_says_so() {
+        let peer = Items::of(PeerItem::default());
+        let before = Desired {
+            items: Arc::new(Items::from_iter([peer.clone(), items(&[1])])),
+            ..Desired::default()
+        };
+        let mut complete = message(AssignmentsKind::Complete, 0, 5, &Items::default(), &items(&[2]));
+        assert_eq!(*before.folded(&complete).unwrap().items, items(&[2]));
+        complete.keeps_peers = true;
+        assert_eq!(
+            *before.folded(&complete).unwrap().items,
+            Items::from_iter([peer, items(&[2])])
+        );
+    }
+
+    #[test]
+    fn a_gap_in_the_stream_is_refused() {
+        let complete = message(AssignmentsKind::Complete, 0, 5, &Items::default(), &items(&[1]));
+        let desired = Desired::default().folded(&complete).unwrap();
+        let gap = message(AssignmentsKind::Incremental, 6, 7, &items(&[1]), &items(&[2]));
+        assert_eq!(
+            desired.folded(&gap),
+            Err(Mismatch {
+                applies_to: 6,
+                have: 5
+            })
+        );
+    }
+
+    #[test]
+    fn changes_before_a_complete_set_are_refused() {
+        let ledger = Desired {
+            index: 5,
+            ..Desired::default()
+        };
+        let change = message(
+            AssignmentsKind::Incremental,
+            5,
+            6,
+            &Items::default(),
+            &items(&[1]),
+        );
+        assert!(ledger.folded(&change).is_err());
+    }
+}

@@ -1,0 +1,43 @@
+//! The network flows that a node's eBPF programs report while `skep flows` runs. `GET /skep/flow` returns this node's flows, one
+//! [`Flow`] as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other versions of Skep may send more or fewer fields.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Timestamp;
+
+/// Packets of one connection, in one direction, within about a second.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Flow {
+    /// The time of the last packet.
+    pub at: Timestamp,
+    /// Name of the node that saw the packets.
+    pub node: String,
+    pub from: FlowEnd,
+    pub to: FlowEnd,
+    /// `tcp`, `udp`, `icmp`, or the number of another protocol.
+    pub protocol: String,
+    /// Name of the overlay network; empty for published ports.
+    pub network: String,
+    /// Why the packets were dropped, as `skep net drops` names the reason. Empty if they were not dropped.
+    pub dropped: String,
+    /// Nothing listens on the port of `to`. The counted packets are the answers with which `to` refused the connection.
+    pub refused: bool,
+    /// Estimated from samples.
+    pub packets: u64,
+    pub bytes: u64,
+}
+
+/// One end of a flow. Unknown fields are empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowEnd {
+    pub address: String,
+    pub port: u16,
+    /// Name of the service that the task, virtual IP or published port belongs to.
+    pub service: String,
+    /// Name of the task, such as `web.3`, or of a plain container.
+    pub task: String,
+    /// Name of the node where the task or container runs.
+    pub node: String,
+}

@@ -1,0 +1,24 @@
+//! What the managers remember about a service that was imported from Docker Swarm. `core/imported.rs` has the rules.
+
+use prost::Message;
+
+use crate::time::Timestamp;
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ServiceImport {
+    /// The tasks that must start on the node where they ran in Docker Swarm.
+    #[prost(message, repeated, tag = "1")]
+    pub pins: Vec<ImportPin>,
+    /// The end of the service's start-up period. 0 until its first task is assigned.
+    #[prost(int64, tag = "2")]
+    pub startup_until: Timestamp,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ImportPin {
+    /// Unused for a global service.
+    #[prost(uint64, tag = "1")]
+    pub slot: u64,
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+}

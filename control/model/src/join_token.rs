@@ -1,0 +1,47 @@
+//! The stored role, expiry and remaining uses of a join token from `skep swarm token`. The two tokens of `docker swarm join-token`
+//! never expire, and are stored in `Cluster` (`model/object.rs`).
+
+use prost::Message;
+
+use crate::spec::Role;
+use crate::time::Timestamp;
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct JoinToken {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The role of a node that joins with this token.
+    #[prost(enumeration = "Role", tag = "2")]
+    pub role: i32,
+    /// SHA-256 of the token's text, which is shown once and stored nowhere.
+    #[prost(bytes = "vec", tag = "3")]
+    pub digest: Vec<u8>,
+    #[prost(int64, tag = "4")]
+    pub created_at: Timestamp,
+    /// 0 if the token never expires.
+    #[prost(int64, tag = "5")]
+    pub expires_at: Timestamp,
+    /// How many more nodes may join with this token. Absent if there is no limit.
+    #[prost(uint32, optional, tag = "6")]
+    pub uses_left: Option<u32>,
+}
+
+impl JoinToken {
+    /// Whether a node may join with this token.
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        (self.expires_at == 0 || now < self.expires_at) && self.uses_left != Some(0)
+    }
+}
+
+/// Stores a token. `apply` fills in `created_at`.
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateJoinToken {
+    #[prost(message, required, tag = "1")]
+    pub token: JoinToken,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveJoinToken {
+    #[prost(string, tag = "1")]
+    pub id: String,
+}

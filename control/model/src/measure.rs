@@ -1,0 +1,77 @@
+//! The measurements of a node and its tasks (`GET /skep/measure`). Each counter runs from the start of the host or container, and only
+//! grows. A client computes rates by comparing two answers. Other versions of Skep may send more or fewer fields.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Timestamp;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Measure {
+    pub at: Timestamp,
+    pub host: HostMeasure,
+    /// The tasks whose container runs, by task id.
+    pub tasks: BTreeMap<String, TaskMeasure>,
+    /// Packets that the node's eBPF programs dropped, by reason.
+    pub drops: BTreeMap<String, u64>,
+}
+
+/// Sizes are in bytes, times in nanoseconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostMeasure {
+    pub started_at: Timestamp,
+    pub cpus: u32,
+    /// Time that all processors together were busy.
+    pub cpu: u64,
+    /// The load average of the last minute.
+    pub load: f64,
+    pub memory: u64,
+    /// What new processes could get without swapping.
+    pub memory_available: u64,
+    pub swap: u64,
+    pub swap_free: u64,
+    /// `received` and `sent` are sums over all network cards.
+    pub received: u64,
+    pub sent: u64,
+    /// The traffic of each network card, by name.
+    pub cards: BTreeMap<String, CardMeasure>,
+    /// `read` and `written` are sums over all disks.
+    pub read: u64,
+    pub written: u64,
+    /// The disks that the agent and Docker use, by folder.
+    pub disks: BTreeMap<String, DiskMeasure>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CardMeasure {
+    pub received: u64,
+    pub sent: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskMeasure {
+    pub size: u64,
+    pub available: u64,
+}
+
+/// Sizes are in bytes, times in nanoseconds. What the kernel does not count for the container is absent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskMeasure {
+    pub cpu: Option<u64>,
+    /// Memory in use, as `docker stats` counts it: without page cache that the kernel can reclaim at once.
+    pub memory: Option<u64>,
+    /// `None`: no limit.
+    pub memory_limit: Option<u64>,
+    /// `received` and `sent` are sums over the container's interfaces, without loopback.
+    pub received: Option<u64>,
+    pub sent: Option<u64>,
+    /// `read` and `written` are sums over all disks.
+    pub read: Option<u64>,
+    pub written: Option<u64>,
+}

@@ -1,0 +1,117 @@
+//! The options of `docker network create`, such as the driver, the subnets and `--internal`. Both the API and the storage use these
+//! types. This file also names the driver options for MTU and VNI.
+//!
+//! Docker's equivalent is the body of `/networks/create` (`CreateRequest` in moby api/types/network).
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::json::{Labels, is_empty};
+
+/// The driver of networks that connect the nodes.
+pub const OVERLAY: &str = "overlay";
+/// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer headers.
+pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+/// An endpoint with this driver option gets no default route, because the container has one through a network of its node.
+pub const NO_GATEWAY_OPTION: &str = "com.docker.skep.no-gateway";
+/// The Docker network, and usually the interface, on which a host sees its containers on overlay networks.
+pub const GWBRIDGE: &str = "docker_gwbridge";
+/// Driver option with the network's VNI, as in Swarm's overlay driver.
+pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NetworkSpec {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: Labels,
+    /// Empty means `overlay`.
+    #[prost(string, tag = "3")]
+    pub driver: String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub options: Labels,
+    #[prost(string, tag = "5")]
+    pub scope: String,
+    #[prost(bool, tag = "6")]
+    #[serde(rename = "EnableIPv6")]
+    pub ipv6: bool,
+    #[prost(message, optional, tag = "7")]
+    #[serde(rename = "IPAM")]
+    pub ipam: Option<Ipam>,
+    #[prost(bool, tag = "8")]
+    pub internal: bool,
+    #[prost(bool, tag = "9")]
+    pub attachable: bool,
+    #[prost(bool, tag = "10")]
+    pub ingress: bool,
+    #[prost(bool, tag = "11")]
+    pub config_only: bool,
+    /// The network on each node that holds this network's settings (`--config-from`).
+    #[prost(message, required, tag = "12")]
+    pub config_from: ConfigFrom,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ConfigFrom {
+    /// The name of the configuration network. Empty if there is none.
+    #[prost(string, tag = "1")]
+    pub network: String,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Ipam {
+    #[prost(string, tag = "1")]
+    pub driver: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub options: Labels,
+    #[prost(message, repeated, tag = "3")]
+    #[serde(rename = "Config")]
+    pub configs: Vec<IpamConfig>,
+}
+
+/// Texts as the user wrote them; validated on create.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct IpamConfig {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub subnet: String,
+    #[prost(string, tag = "2")]
+    #[serde(rename = "IPRange", alias = "Range", skip_serializing_if = "is_empty")]
+    pub range: String,
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub gateway: String,
+    /// Addresses of the subnet that the swarm gives to nobody (`--aux-address`). Their names are only for users.
+    #[prost(btree_map = "string, string", tag = "4")]
+    #[serde(
+        rename = "AuxiliaryAddresses",
+        alias = "AuxAddress",
+        skip_serializing_if = "is_empty"
+    )]
+    pub reserved: Labels,
+}
+
+impl IpamConfig {
+    pub fn is_ipv6(&self) -> bool {
+        [&self.subnet, &self.range, &self.gateway]
+            .iter()
+            .any(|text| text.contains(':'))
+    }
+}
+
+impl NetworkSpec {
+    /// Whether each node makes its own network of this name, with another driver (`macvlan`, `bridge`). The swarm then
+    /// allocates nothing: the node's Engine gives the addresses.
+    pub fn is_node_local(&self) -> bool {
+        !matches!(self.driver.as_str(), "" | OVERLAY)
+    }
+
+    /// The subnets asked for.
+    pub fn subnets(&self) -> &[IpamConfig] {
+        self.ipam.as_ref().map_or(&[], |ipam| &ipam.configs)
+    }
+}

@@ -1,0 +1,121 @@
+//! A service's references to secrets and configs. A reference sets the target, UID, GID and mode of the file in the container.
+//!
+//! In JSON, `Secrets` and `Configs` differ in the names of their members (moby api/types/swarm/secret.go SecretReference, config.go
+//! ConfigReference).
+
+use prost::Message;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use crate::json::is_empty;
+
+/// A service's use of a secret or config.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PayloadReference {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(message, optional, tag = "3")]
+    pub file: Option<FileTarget>,
+}
+
+/// The file from which a container reads a secret or config.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FileTarget {
+    /// A path, or a file name. A secret's file is then in /run/secrets, and a config's file in the root directory.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// `uid` and `gid` are numbers, but the API has them as strings.
+    #[prost(string, tag = "2")]
+    #[serde(rename = "UID")]
+    pub uid: String,
+    #[prost(string, tag = "3")]
+    #[serde(rename = "GID")]
+    pub gid: String,
+    /// Go's os.FileMode: the lowest nine bits are the permissions.
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Named {
+    #[serde(rename = "File", skip_serializing_if = "Option::is_none")]
+    file: Option<FileTarget>,
+    /// Set if the config is for the container's runtime, not for its programs.
+    #[serde(rename = "Runtime", skip_serializing)]
+    runtime: Option<IgnoredAny>,
+    #[serde(rename = "SecretID", skip_serializing_if = "is_empty")]
+    secret_id: String,
+    #[serde(rename = "SecretName", skip_serializing_if = "is_empty")]
+    secret_name: String,
+    #[serde(rename = "ConfigID", skip_serializing_if = "is_empty")]
+    config_id: String,
+    #[serde(rename = "ConfigName", skip_serializing_if = "is_empty")]
+    config_name: String,
+}
+
+/// For `#[serde(with = "secrets")]`.
+pub mod secrets {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{Named, PayloadReference};
+
+    pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(list.iter().cloned().map(|reference| Named {
+            file: reference.file,
+            secret_id: reference.id,
+            secret_name: reference.name,
+            ..Named::default()
+        }))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<PayloadReference>, D::Error> {
+        let list = Vec::<Named>::deserialize(deserializer)?;
+        let reference = |named: Named| PayloadReference {
+            id: named.secret_id,
+            name: named.secret_name,
+            file: named.file,
+        };
+        Ok(list.into_iter().map(reference).collect())
+    }
+}
+
+/// For `#[serde(with = "configs")]`.
+pub mod configs {
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{Named, PayloadReference};
+
+    pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(list.iter().cloned().map(|reference| Named {
+            file: reference.file,
+            config_id: reference.id,
+            config_name: reference.name,
+            ..Named::default()
+        }))
+    }
+
+    /// The texts of errors are those of moby daemon/cluster/convert/container.go `configReferencesToGRPC`.
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<PayloadReference>, D::Error> {
+        let list = Vec::<Named>::deserialize(deserializer)?;
+        let reference = |named: Named| match (&named.file, &named.runtime) {
+            (None, None) => Err("either File or Runtime should be set"),
+            (Some(_), Some(_)) => Err("cannot specify both File and Runtime"),
+            _ => Ok(PayloadReference {
+                id: named.config_id,
+                name: named.config_name,
+                file: named.file,
+            }),
+        };
+        let list: Result<_, _> = list.into_iter().map(reference).collect();
+        list.map_err(|reason| D::Error::custom(format!("invalid Config: {reason}")))
+    }
+}

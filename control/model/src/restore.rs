@@ -1,0 +1,27 @@
+//! The requests of `skep restore` and `skep swarm reconnect`.
+
+use serde::{Deserialize, Serialize};
+
+/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty where one is not given.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressOptions {
+    pub listen: String,
+    pub advertise: String,
+    pub data_path: String,
+}
+
+/// `POST /skep/restore`, without the backup. Never logged.
+#[derive(Serialize, Deserialize)]
+pub struct RestoreRequest {
+    pub key: String,
+    pub addresses: AddressOptions,
+}
+
+/// `POST /skep/reconnect`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReconnectRequest {
+    /// Where a manager is now: a host, with or without a port.
+    pub manager: String,
+    pub addresses: AddressOptions,
+}

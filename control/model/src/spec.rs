@@ -1,0 +1,359 @@
+//! The options of services and nodes, such as resources, placement, published ports and role. Both the API and the storage use these
+//! types. Container options are in `model/container.rs`, and update options are in `model/update.rs`.
+//!
+//! The API returns the options exactly as it received them, without adding defaults. It omits empty members wherever moby's Go structs
+//! omit them. Both rules matter because tools compare what they read with what they sent.
+
+use prost::{Enumeration, Message};
+use serde::{Deserialize, Serialize};
+
+use crate::container::{ContainerSpec, Driver};
+use crate::json::{Labels, Word, Words, is_empty};
+use crate::shared::Shared;
+use crate::time::Nanos;
+use crate::update::UpdateConfig;
+
+mod mode;
+mod resource;
+
+pub use mode::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
+pub use resource::GenericResource;
+
+/// Name and labels of a service, as a task keeps them.
+#[derive(Clone, PartialEq, Message)]
+pub struct Annotations {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: Labels,
+}
+
+/// moby api/types/swarm/service.go ServiceSpec. The task is the only part that a client has to give.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceSpec {
+    #[prost(string, tag = "1")]
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(default)]
+    pub labels: Labels,
+    #[prost(message, required, tag = "3")]
+    #[serde(rename = "TaskTemplate")]
+    pub task: Shared<TaskSpec>,
+    /// One replica if absent.
+    #[prost(oneof = "ServiceMode", tags = "4, 5, 6, 7")]
+    #[serde(with = "mode", default = "mode::absent")]
+    pub mode: Option<ServiceMode>,
+    #[prost(message, optional, tag = "8")]
+    #[serde(rename = "UpdateConfig", skip_serializing_if = "Option::is_none")]
+    pub update: Option<UpdateConfig>,
+    #[prost(message, optional, tag = "9")]
+    #[serde(rename = "RollbackConfig", skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<UpdateConfig>,
+    /// Deprecated since API 1.44. Used if `task.networks` is empty.
+    #[prost(message, repeated, tag = "10")]
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub networks: Vec<NetworkAttachmentConfig>,
+    #[prost(message, optional, tag = "11")]
+    #[serde(rename = "EndpointSpec", skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<EndpointSpec>,
+}
+
+/// moby api/types/swarm/task.go TaskSpec.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TaskSpec {
+    #[prost(message, required, tag = "1")]
+    #[serde(rename = "ContainerSpec")]
+    pub container: ContainerSpec,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourceRequirements>,
+    #[prost(message, optional, tag = "3")]
+    #[serde(rename = "RestartPolicy", skip_serializing_if = "Option::is_none")]
+    pub restart: Option<RestartPolicy>,
+    #[prost(message, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
+    #[prost(message, repeated, tag = "5")]
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub networks: Vec<NetworkAttachmentConfig>,
+    #[prost(message, optional, tag = "6")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<Driver>,
+    #[prost(uint64, tag = "7")]
+    #[serde(default)]
+    pub force_update: u64,
+    /// Always `container`: Skep has no other runtime.
+    #[prost(string, tag = "8")]
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub runtime: String,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ResourceRequirements {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limit>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reservations: Option<Resources>,
+    /// Swap in addition to the memory limit; -1 = without limit. Since API 1.52.
+    #[prost(int64, optional, tag = "3")]
+    #[serde(rename = "SwapBytes", skip_serializing_if = "Option::is_none")]
+    pub swap: Option<i64>,
+    #[prost(int64, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_swappiness: Option<i64>,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Limit {
+    #[prost(int64, tag = "1")]
+    #[serde(rename = "NanoCPUs", skip_serializing_if = "is_empty")]
+    pub nano_cpus: i64,
+    /// Bytes.
+    #[prost(int64, tag = "2")]
+    #[serde(rename = "MemoryBytes", skip_serializing_if = "is_empty")]
+    pub memory: i64,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub pids: i64,
+}
+
+/// What a task reserves, or a node has.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Resources {
+    #[prost(int64, tag = "1")]
+    #[serde(rename = "NanoCPUs", skip_serializing_if = "is_empty")]
+    pub nano_cpus: i64,
+    /// Bytes.
+    #[prost(int64, tag = "2")]
+    #[serde(rename = "MemoryBytes", skip_serializing_if = "is_empty")]
+    pub memory: i64,
+    #[prost(message, repeated, tag = "3")]
+    #[serde(rename = "GenericResources", skip_serializing_if = "is_empty")]
+    pub generic: Vec<GenericResource>,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RestartPolicy {
+    #[prost(enumeration = "RestartCondition", tag = "1")]
+    #[serde(with = "Words::<RestartCondition>")]
+    pub condition: i32,
+    /// 5 s if absent.
+    #[prost(int64, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<Nanos>,
+    /// 0 = without limit.
+    #[prost(uint64, tag = "3")]
+    pub max_attempts: u64,
+    /// Older attempts do not count; 0 or absent: all count.
+    #[prost(int64, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<Nanos>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum RestartCondition {
+    Any = 0,
+    OnFailure = 1,
+    None = 2,
+}
+
+impl Word for RestartCondition {
+    const NAME: &'static str = "RestartCondition";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Any, "any"),
+        (Self::OnFailure, "on-failure"),
+        (Self::None, "none"),
+    ];
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Placement {
+    #[prost(string, repeated, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub constraints: Vec<String>,
+    /// Outermost first.
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub preferences: Vec<Preference>,
+    /// Most tasks on one node; 0 = without limit.
+    #[prost(uint64, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub max_replicas: u64,
+    #[prost(message, repeated, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub platforms: Vec<Platform>,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Preference {
+    #[prost(message, required, tag = "1")]
+    pub spread: Spread,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Spread {
+    /// Such as `node.labels.zone`.
+    #[prost(string, tag = "1")]
+    #[serde(rename = "SpreadDescriptor")]
+    pub over: String,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Platform {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub architecture: String,
+    #[prost(string, tag = "2")]
+    #[serde(rename = "OS", skip_serializing_if = "is_empty")]
+    pub os: String,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NetworkAttachmentConfig {
+    /// Network id once stored (the API resolves names).
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub target: String,
+    #[prost(string, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub aliases: Vec<String>,
+    #[prost(btree_map = "string, string", tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub driver_opts: Labels,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct EndpointSpec {
+    #[prost(enumeration = "EndpointMode", tag = "1")]
+    #[serde(with = "Words::<EndpointMode>")]
+    pub mode: i32,
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub ports: Vec<PortConfig>,
+}
+
+/// What the service's name resolves to: its virtual IP, or the addresses of its tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum EndpointMode {
+    Vip = 0,
+    Dnsrr = 1,
+}
+
+impl Word for EndpointMode {
+    const NAME: &'static str = "resolution mode";
+    const WORDS: &'static [(Self, &'static str)] = &[(Self::Vip, "vip"), (Self::Dnsrr, "dnsrr")];
+    const IN_ANY_CASE: bool = false;
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PortConfig {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(enumeration = "Protocol", tag = "2")]
+    #[serde(with = "Words::<Protocol>")]
+    pub protocol: i32,
+    #[prost(uint32, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub target_port: u32,
+    /// 0 in a spec: choose one (30000 to 32767 for ingress).
+    #[prost(uint32, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub published_port: u32,
+    #[prost(enumeration = "PublishMode", tag = "5")]
+    #[serde(with = "Words::<PublishMode>")]
+    pub publish_mode: i32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Protocol {
+    Tcp = 0,
+    Udp = 1,
+    Sctp = 2,
+}
+
+impl Word for Protocol {
+    const NAME: &'static str = "Protocol";
+    const WORDS: &'static [(Self, &'static str)] =
+        &[(Self::Tcp, "tcp"), (Self::Udp, "udp"), (Self::Sctp, "sctp")];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum PublishMode {
+    Ingress = 0,
+    Host = 1,
+}
+
+impl Word for PublishMode {
+    const NAME: &'static str = "PublishMode";
+    const WORDS: &'static [(Self, &'static str)] = &[(Self::Ingress, "ingress"), (Self::Host, "host")];
+}
+
+/// moby api/types/swarm/node.go NodeSpec. An update must give both role and availability.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NodeSpec {
+    #[prost(string, tag = "1")]
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(default)]
+    pub labels: Labels,
+    #[prost(enumeration = "Role", tag = "3")]
+    #[serde(with = "Words::<Role>")]
+    pub role: i32,
+    #[prost(enumeration = "Availability", tag = "4")]
+    #[serde(with = "Words::<Availability>")]
+    pub availability: i32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Role {
+    Worker = 0,
+    Manager = 1,
+}
+
+impl Word for Role {
+    const NAME: &'static str = "Role";
+    const WORDS: &'static [(Self, &'static str)] = &[(Self::Worker, "worker"), (Self::Manager, "manager")];
+    const MAY_BE_EMPTY: bool = false;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Availability {
+    Active = 0,
+    Pause = 1,
+    Drain = 2,
+}
+
+impl Word for Availability {
+    const NAME: &'static str = "Availability";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Active, "active"),
+        (Self::Pause, "pause"),
+        (Self::Drain, "drain"),
+    ];
+    const MAY_BE_EMPTY: bool = false;
+}

@@ -1,0 +1,81 @@
+//! The JSON of generic resources, which users define with `dockerd --node-generic-resource`. A resource is an amount (`SSD=3`) or one
+//! named item (`GPU=UUID-1`). `core/generic.rs` assigns resources to tasks.
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::json::is_empty;
+
+/// Either an amount (`SSD=3`) or one named thing (`GPU=UUID-1`). Two GPUs with names are two resources. swarmkit
+/// api/types.proto GenericResource.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(try_from = "Given", into = "Given")]
+pub struct GenericResource {
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    #[prost(string, optional, tag = "2")]
+    pub name: Option<String>,
+    /// 0 if the resource has a name.
+    #[prost(int64, tag = "3")]
+    pub amount: i64,
+}
+
+/// moby api/types/swarm/task.go GenericResource.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Given {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    named_resource_spec: Option<Resource<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    discrete_resource_spec: Option<Resource<i64>>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(
+    rename_all = "PascalCase",
+    default,
+    bound(deserialize = "V: Default + Deserialize<'de>")
+)]
+struct Resource<V: Default + PartialEq> {
+    #[serde(skip_serializing_if = "is_empty")]
+    kind: String,
+    #[serde(skip_serializing_if = "is_empty")]
+    value: V,
+}
+
+impl From<GenericResource> for Given {
+    fn from(resource: GenericResource) -> Given {
+        let GenericResource { kind, name, amount } = resource;
+        match name {
+            Some(value) => Given {
+                named_resource_spec: Some(Resource { kind, value }),
+                discrete_resource_spec: None,
+            },
+            None => Given {
+                named_resource_spec: None,
+                discrete_resource_spec: Some(Resource { kind, value: amount }),
+            },
+        }
+    }
+}
+
+impl TryFrom<Given> for GenericResource {
+    type Error = &'static str;
+
+    /// If both are given, the amount counts, as in moby daemon/cluster/convert/service.go.
+    fn try_from(given: Given) -> Result<GenericResource, &'static str> {
+        match (given.discrete_resource_spec, given.named_resource_spec) {
+            (Some(discrete), _) => Ok(GenericResource {
+                kind: discrete.kind,
+                name: None,
+                amount: discrete.value,
+            }),
+            (None, Some(named)) => Ok(GenericResource {
+                kind: named.kind,
+                name: Some(named.value),
+                amount: 0,
+            }),
+            (None, None) => Err("a generic resource needs a DiscreteResourceSpec or a NamedResourceSpec"),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! The stored record of `skep volume move`, its commands, and what the two nodes are told. `core/plan/moves.rs` describes the steps.
+//!
+//! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
+
+use prost::{Enumeration, Message};
+use serde::{Deserialize, Serialize};
+
+use crate::json::Word;
+use crate::object::Meta;
+use crate::time::Timestamp;
+
+/// A move goes through the phases in this order. It can fail in any phase before `Moved`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum MovePhase {
+    /// The source is busy with an earlier move.
+    Waiting = 0,
+    /// The data is copied while the tasks run.
+    Copying = 1,
+    Stopping = 2,
+    /// All tasks have stopped, and the source sends the rest.
+    Sending = 3,
+    /// The target's copy is the valid one. There is no way back, because a task may have written to that copy.
+    Moved = 4,
+    /// The source's data stays valid.
+    Failed = 5,
+}
+
+impl Word for MovePhase {
+    const NAME: &'static str = "phase of a move";
+    const WORDS: &'static [(Self, &'static str)] = &[
+        (Self::Waiting, "waiting"),
+        (Self::Copying, "copying"),
+        (Self::Stopping, "stopping"),
+        (Self::Sending, "sending"),
+        (Self::Moved, "moved"),
+        (Self::Failed, "failed"),
+    ];
+}
+
+impl MovePhase {
+    /// Whether it is settled which node has the valid data.
+    pub fn is_decided(self) -> bool {
+        self >= MovePhase::Moved
+    }
+
+    /// Whether the two nodes may exchange data.
+    pub fn is_under_way(self) -> bool {
+        self != MovePhase::Waiting && !self.is_decided()
+    }
+}
+
+/// Volumes that move together from one node to another.
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeMove {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub meta: Meta,
+    /// Sorted.
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: Vec<String>,
+    /// The source's node id.
+    #[prost(string, tag = "4")]
+    pub from: String,
+    /// The target's node id.
+    #[prost(string, tag = "5")]
+    pub to: String,
+    #[prost(enumeration = "MovePhase", tag = "6")]
+    pub phase: i32,
+    /// Why the move failed.
+    #[prost(string, tag = "7")]
+    pub error: String,
+    /// The names of the services that used the volumes when the move was requested.
+    #[prost(string, repeated, tag = "8")]
+    pub services: Vec<String>,
+    #[prost(message, required, tag = "9")]
+    pub source: MoveStatus,
+    #[prost(message, required, tag = "10")]
+    pub target: MoveStatus,
+    /// When all tasks had stopped; 0 before that.
+    #[prost(int64, tag = "11")]
+    pub stopped_at: Timestamp,
+    /// When the move was decided; 0 before that.
+    #[prost(int64, tag = "12")]
+    pub decided_at: Timestamp,
+    /// Set for a fail-over: the source is down, and the data comes from the target's copy.
+    #[prost(message, optional, tag = "13")]
+    pub recovery_point: Option<RecoveryPoint>,
+}
+
+impl VolumeMove {
+    /// Whether the node still has work to do for the move.
+    pub fn involves(&self, node_id: &str) -> bool {
+        self.from == node_id && !self.source.is_done || self.to == node_id && !self.target.is_done
+    }
+}
+
+/// A recovery point of a copy.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct RecoveryPoint {
+    #[prost(string, tag = "1")]
+    pub replication_id: String,
+    #[prost(int64, tag = "2")]
+    pub at: Timestamp,
+}
+
+/// What one of the two nodes last reported about its part.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MoveStatus {
+    /// The target waits for connections. For the source: so little is left to send that the tasks may stop.
+    #[prost(bool, tag = "1")]
+    pub is_ready: bool,
+    /// The target's TCP port; 0 if the target can only be reached through a manager.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// The target has the result of the last pass on its disk, and has put it in place.
+    #[prost(bool, tag = "3")]
+    pub is_complete: bool,
+    /// The move is decided, and the node has cleaned up.
+    #[prost(bool, tag = "4")]
+    pub is_done: bool,
+    /// Before the decision: why the node gives up. Afterwards: why the node cannot clean up yet.
+    #[prost(string, tag = "5")]
+    pub error: String,
+    /// The volumes in which the node has retained data.
+    #[prost(string, repeated, tag = "6")]
+    pub kept: Vec<String>,
+    /// The bytes that the source has to read in the current pass.
+    #[prost(uint64, tag = "7")]
+    pub total_bytes: u64,
+    /// The bytes that the source has read in the current pass.
+    #[prost(uint64, tag = "8")]
+    pub done_bytes: u64,
+    /// The bytes that the source has sent since it last connected.
+    #[prost(uint64, tag = "9")]
+    pub sent_bytes: u64,
+    /// The source's connections go through a manager.
+    #[prost(bool, tag = "10")]
+    pub is_relayed: bool,
+    /// The number of the source's current pass, from 1.
+    #[prost(uint32, tag = "11")]
+    pub pass: u32,
+}
+
+/// Stores all of the moves, or none.
+#[derive(Clone, PartialEq, Message)]
+pub struct StartMoves {
+    /// `apply` reads `id`, `volumes`, `from`, `to`, `services` and `copy`.
+    #[prost(message, repeated, tag = "1")]
+    pub moves: Vec<VolumeMove>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CancelMove {
+    #[prost(string, tag = "1")]
+    pub id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ReportMove {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The manager takes this from the caller's certificate.
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+    #[prost(message, required, tag = "3")]
+    pub status: MoveStatus,
+}
+
+/// The planner's step that takes a move to its next phase.
+#[derive(Clone, PartialEq, Message)]
+pub struct AdvanceMove {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(enumeration = "MovePhase", tag = "2")]
+    pub phase: i32,
+    /// The reason for the phase `Failed`.
+    #[prost(string, tag = "3")]
+    pub error: String,
+}
+
+/// A node's role in a move. The node has this item until it has cleaned up.
+#[derive(Clone, PartialEq, Message)]
+pub struct MoveItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(enumeration = "MovePhase", tag = "2")]
+    pub phase: i32,
+    #[prost(bool, tag = "3")]
+    pub is_source: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub volumes: Vec<String>,
+    /// When the move was requested. The names of retained data contain this time.
+    #[prost(int64, tag = "5")]
+    pub created_at: Timestamp,
+    #[prost(message, required, tag = "6")]
+    pub peer: MovePeer,
+    #[prost(message, required, tag = "7")]
+    pub target: MoveStatus,
+    /// For the target: the images to pull before the tasks stop.
+    #[prost(message, repeated, tag = "8")]
+    pub images: Vec<MoveImage>,
+    /// For the target: the sources of bind mounts. Those that do not move must exist there. The others must not lead through a link.
+    #[prost(string, repeated, tag = "9")]
+    pub needed_paths: Vec<String>,
+    /// For a fail-over: the id of the target's copy.
+    #[prost(string, optional, tag = "10")]
+    pub replication_id: Option<String>,
+}
+
+/// The other node of a move. No other node gets or gives data.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MovePeer {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// An IP address, without a port.
+    #[prost(string, tag = "3")]
+    pub address: String,
+    /// The SHA-256 digests of the node's valid public keys.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub keys: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct MoveImage {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The service's `X-Registry-Auth`.
+    #[prost(string, optional, tag = "2")]
+    pub auth: Option<String>,
+}

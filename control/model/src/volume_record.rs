@@ -1,0 +1,298 @@
+//! The identity of local volumes: the managers' record of each volume, the marker beside its data, and the messages between the two.
+//! `core/volume_records.rs` has the rules.
+//!
+//! A volume's *name* is that of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
+
+use prost::{Enumeration, Message};
+use serde::{Deserialize, Serialize};
+
+use crate::time::Timestamp;
+
+/// One volume, wherever its data is. Nodes may have different volumes of the same name, but each node has at most one.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeRecord {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// Rises whenever the data is moved or replaced. Only data of this generation is valid.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// When the generation was issued.
+    #[prost(int64, tag = "4")]
+    pub since: Timestamp,
+    /// The node with the data. If the swarm has no such node, the volume is *lost*.
+    #[prost(string, tag = "5")]
+    pub node_id: String,
+    /// That node's host name, which outlives the node.
+    #[prost(string, tag = "6")]
+    pub hostname: String,
+    /// For a lost volume: when its node went down.
+    #[prost(int64, tag = "7")]
+    pub lost_at: Timestamp,
+    /// The ids of the nodes that the data has left.
+    #[prost(string, repeated, tag = "8")]
+    pub left: Vec<String>,
+    /// The slots that follow the volume, as `SERVICE.SLOT`. They outlive their services, so a stack finds its data when it returns.
+    #[prost(string, repeated, tag = "9")]
+    pub users: Vec<String>,
+    /// Where the data of this generation comes from.
+    #[prost(enumeration = "VolumeSource", tag = "10")]
+    pub source: i32,
+    /// The generation that was lost, or 0. A node that still has that generation keeps it, and ignores `source`.
+    #[prost(uint64, tag = "11")]
+    pub resumes: u64,
+    /// The node has had the data of this generation. Until then, the volume may go to another node.
+    #[prost(bool, tag = "12")]
+    pub is_established: bool,
+    /// What the node last reported about this generation.
+    #[prost(enumeration = "VolumeState", tag = "13")]
+    pub state: i32,
+    /// Other data of this volume that nodes have reported.
+    #[prost(message, repeated, tag = "14")]
+    pub replicas: Vec<VolumeReplica>,
+    /// The only backup that is restored automatically.
+    #[prost(message, optional, tag = "15")]
+    pub backup: Option<BackupRef>,
+    /// When the last job that stored no backup ended; 0 if a later job stored one.
+    #[prost(int64, tag = "16")]
+    pub backup_failed_at: Timestamp,
+    /// What went wrong in the last backup job.
+    #[prost(string, tag = "17")]
+    pub backup_error: String,
+    /// The backup that this generation was automatically restored from, until a person confirms the data.
+    #[prost(message, optional, tag = "18")]
+    pub restored: Option<BackupRef>,
+    /// The record comes from an older state of the swarm, so nodes may have newer generations.
+    #[prost(bool, tag = "19")]
+    pub is_unverified: bool,
+    /// The record comes from an older state of the swarm, so the repository may have newer backups.
+    #[prost(bool, tag = "20")]
+    pub has_unrecorded_backups: bool,
+}
+
+impl VolumeRecord {
+    /// The marker that valid data has.
+    pub fn marker(&self) -> VolumeMarker {
+        VolumeMarker {
+            id: self.id.clone(),
+            name: self.name.clone(),
+            generation: self.generation,
+            backup_number: self.backup.as_ref().map_or(0, |backup| backup.number),
+            is_restored: false,
+        }
+    }
+
+    /// Whether this generation's data is, or was, on the recorded node.
+    pub fn has_data(&self) -> bool {
+        self.is_established || self.source() == VolumeSource::Existing
+    }
+
+    /// The time of the recorded backup; 0 if there is none.
+    pub fn saved_at(&self) -> Timestamp {
+        self.backup.as_ref().map_or(0, |backup| backup.at)
+    }
+}
+
+/// What a node does with a volume whose data does not have the expected marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum VolumeSource {
+    /// Use the data that is there, unless it is another generation of this volume. Without data, start empty.
+    Adopt = 0,
+    /// Use the data that is there. The volume must exist.
+    Existing = 1,
+    /// Retain the data under another name, and start empty.
+    Empty = 2,
+    /// Retain the data under another name, and restore the recorded backup.
+    Backup = 3,
+    /// Only in a [`VolumeItem`]: wait for the managers.
+    Wait = 4,
+}
+
+/// What a node has under a volume's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum VolumeState {
+    Unknown = 0,
+    /// The data has the expected marker.
+    InPlace = 1,
+    /// There is no data, and no valid marker.
+    Missing = 2,
+    /// The data has no marker of this volume.
+    Unmarked = 3,
+    /// The data is of another generation, or older than the recorded backup.
+    Mismatch = 4,
+    /// The disk returns errors.
+    Unreadable = 5,
+    /// The data is not on the node, as with an NFS volume.
+    External = 6,
+}
+
+impl VolumeState {
+    /// Whether the node is known to lack the valid data.
+    pub fn is_unavailable(self) -> bool {
+        matches!(
+            self,
+            Self::Missing | Self::Unmarked | Self::Mismatch | Self::Unreadable
+        )
+    }
+}
+
+/// The identity of the data in a volume. The node stores it beside the data, outside of what containers mount.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct VolumeMarker {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// A marker is valid only under this name, so a copy of the volume's folder is not the volume.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// The data is at least as new as the backup with this [`BackupRef::number`]. A disk that was rolled back has a lower number.
+    #[prost(uint64, tag = "4")]
+    pub backup_number: u64,
+    /// This generation began with a backup.
+    #[prost(bool, tag = "5")]
+    pub is_restored: bool,
+}
+
+impl VolumeMarker {
+    /// Whether data with this marker is the data that `expected` describes.
+    pub fn satisfies(&self, expected: &VolumeMarker) -> bool {
+        (&self.id, self.generation) == (&expected.id, expected.generation)
+            && self.backup_number >= expected.backup_number
+    }
+}
+
+/// Data of a volume on another node than the recorded one, or with an unexpected marker.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeReplica {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub marker: VolumeMarker,
+}
+
+/// A snapshot in the repository.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct BackupRef {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The time of the data.
+    #[prost(int64, tag = "2")]
+    pub at: Timestamp,
+    /// The number of the job that made the backup.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// The generation that the backup was made of, or that began with it.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+}
+
+impl BackupRef {
+    /// The beginning of the id, as restic shows it.
+    pub fn short_id(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+}
+
+/// What a node must have under a volume's name before it starts a task on it, or reads it for a backup, a copy or a move.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeItem {
+    #[prost(message, required, tag = "1")]
+    pub expected: VolumeMarker,
+    #[prost(enumeration = "VolumeSource", tag = "2")]
+    pub source: i32,
+    /// For the source `Backup`: the snapshot's id.
+    #[prost(string, tag = "3")]
+    pub backup: String,
+    /// See [`VolumeRecord::resumes`].
+    #[prost(uint64, tag = "4")]
+    pub resumes: u64,
+    /// Why the volume must not be used now, whatever its marker says. For users.
+    #[prost(string, tag = "5")]
+    pub blocked: String,
+    /// See [`VolumeRecord::users`]. Backups store them.
+    #[prost(string, repeated, tag = "6")]
+    pub users: Vec<String>,
+    /// The state that the managers have recorded. The node reports until it is right.
+    #[prost(enumeration = "VolumeState", tag = "7")]
+    pub state: i32,
+}
+
+/// Requests a [`ReportVolumes`], because the managers' records may be older than the node's data.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeScanItem {
+    /// The Raft index of the request.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+}
+
+/// All that a node knows about its volumes. It replaces the node's last report.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ReportVolumes {
+    /// The manager takes this from the caller's certificate.
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    /// The index of the node's [`VolumeScanItem`], or 0.
+    #[prost(uint64, tag = "2")]
+    pub scan: u64,
+    /// One for each [`VolumeItem`].
+    #[prost(message, repeated, tag = "3")]
+    pub statuses: Vec<VolumeStatus>,
+    /// All markers on the node.
+    #[prost(message, repeated, tag = "4")]
+    pub markers: Vec<VolumeMarker>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeStatus {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The generation that the node expected. A status for another generation is ignored.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    #[prost(enumeration = "VolumeState", tag = "3")]
+    pub state: i32,
+}
+
+/// A person's choice of the data for a volume, and for the volumes that its tasks use with it.
+#[derive(Clone, PartialEq, Message)]
+pub struct ChooseVolume {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The generation that the person has seen.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// `Existing`, `Empty` or `Backup`.
+    #[prost(enumeration = "VolumeSource", tag = "3")]
+    pub source: i32,
+    /// For `Existing`: the node with the data.
+    #[prost(string, tag = "4")]
+    pub node_id: String,
+    /// For `Backup`.
+    #[prost(message, required, tag = "5")]
+    pub backup: BackupRef,
+    /// For `Backup`: the names of the volumes in that backup.
+    #[prost(string, repeated, tag = "6")]
+    pub volumes: Vec<String>,
+}
+
+/// Adds the volumes of a lost swarm as lost volumes. Skips those whose id is known, or whose users have a volume of that name.
+#[derive(Clone, PartialEq, Message)]
+pub struct ImportVolumes {
+    /// `apply` reads `id`, `name`, `generation`, `hostname`, `users` and `backup`.
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: Vec<VolumeRecord>,
+}
+
+/// Removes the records of a name. A task that uses the name afterwards gets a new volume.
+#[derive(Clone, PartialEq, Message)]
+pub struct ForgetVolume {
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    /// Only the record on this node; empty for all.
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+}

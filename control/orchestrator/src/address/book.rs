@@ -1,0 +1,252 @@
+//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free address. A freed address
+//! "rests" for a while: it is reused only if no other address is left. `core/resting.rs` defines how long an address rests.
+//!
+//! Each command has its own address book, which reads a network's addresses from the state when the command first needs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use super::{Family, is_host, number, numbered, subnets_of};
+use crate::state::*;
+
+/// Why a requested address cannot be given out.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Unavailable {
+    /// The address is outside of the network's subnets, or is the network or broadcast address of a subnet.
+    Outside,
+    /// The address is in use, or a container on a lost node may still use it.
+    InUse,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Usage {
+    pub subnet: String,
+    /// The number of addresses that cannot be allocated. Includes the subnet's network and broadcast addresses.
+    pub used: u64,
+    /// The number of free addresses in the subnet's IP range.
+    pub free: u64,
+}
+
+#[derive(Default)]
+struct Places {
+    used: BTreeSet<IpAddr>,
+    /// Recently freed addresses. Until the given time, each is reused only as a last resort.
+    rested: BTreeMap<IpAddr, Timestamp>,
+    /// The addresses in `rested` that are still free, sorted by the time when their waiting period ends.
+    queue: BTreeSet<(Timestamp, IpAddr)>,
+}
+
+impl Places {
+    fn read(state: &ClusterState, now: Timestamp, network_id: &str) -> Places {
+        let configs = state
+            .networks
+            .get(network_id)
+            .into_iter()
+            .flat_map(|network| &network.ipam);
+        let own = configs.flat_map(|config| [&config.gateway].into_iter().chain(config.reserved.values()));
+        let vips = state
+            .services
+            .by(By::Network, network_id)
+            .flat_map(|service| &service.vips);
+        let vips = vips
+            .filter(|vip| vip.network_id == network_id)
+            .map(|vip| &vip.address);
+        let tasks = state
+            .tasks
+            .by(By::Network, network_id)
+            .filter(|task| holds_addresses(task));
+        let attachments = state
+            .attachments
+            .by(By::Network, network_id)
+            .map(|attachment| &attachment.network);
+        let attached = tasks.flat_map(|task| &task.networks).chain(attachments);
+        let attached = attached
+            .filter(|on| on.network_id == network_id)
+            .flat_map(|on| &on.addresses);
+        let given = vips.chain(attached).map(|address| address.ip());
+        let mut places = Places {
+            used: own.filter_map(|text| ip_of(text)).chain(given).collect(),
+            ..Places::default()
+        };
+        // Recently freed addresses are added last, because an address that has already been reused must count as in use.
+        for (address, rested) in state
+            .resting
+            .of(network_id)
+            .filter(|(_, rested)| rested.until > now)
+        {
+            if rested.is_held() {
+                places.take(address.addr());
+            } else {
+                places.rest(address.addr(), rested.until);
+            }
+        }
+        places
+    }
+
+    /// Marks the address as used. Returns `false` if it was already in use.
+    fn take(&mut self, address: IpAddr) -> bool {
+        if let Some(until) = self.rested.get(&address) {
+            self.queue.remove(&(*until, address));
+        }
+        self.used.insert(address)
+    }
+
+    fn give_back(&mut self, address: IpAddr) {
+        self.used.remove(&address);
+        if let Some(until) = self.rested.get(&address) {
+            self.queue.insert((*until, address));
+        }
+    }
+
+    fn rest(&mut self, address: IpAddr, until: Timestamp) {
+        if !self.used.contains(&address) {
+            self.rested.insert(address, until);
+            self.queue.insert((until, address));
+        }
+    }
+
+    fn is_fresh(&self, address: &IpAddr) -> bool {
+        !self.used.contains(address) && !self.rested.contains_key(address)
+    }
+}
+
+/// Tracks the addresses in use while one command is applied.
+pub struct AddressBook {
+    /// The state at the time when the book was opened.
+    state: ClusterState,
+    now: Timestamp,
+    places: BTreeMap<String, Places>,
+    /// For each subnet, the address at which the next search begins. All addresses below it are in use or were recently freed. That
+    /// stays true, because nothing is freed while the book exists.
+    cursor: BTreeMap<(String, IpNet), u128>,
+}
+
+impl AddressBook {
+    pub fn new(state: &ClusterState, now: Timestamp) -> AddressBook {
+        AddressBook {
+            state: state.clone(),
+            now,
+            places: BTreeMap::new(),
+            cursor: BTreeMap::new(),
+        }
+    }
+
+    fn of(&mut self, network_id: &str) -> &mut Places {
+        let places = self.places.entry(network_id.to_string());
+        places.or_insert_with(|| Places::read(&self.state, self.now, network_id))
+    }
+
+    /// Takes one address for each address family of the network. Takes nothing if any family has no free address.
+    pub fn take(&mut self, network: &Network) -> Option<Vec<Address>> {
+        let mut taken = Vec::new();
+        for family in Family::ALL {
+            if subnets_of(network, family).next().is_none() {
+                continue;
+            }
+            match self.take_one(network, family) {
+                Some(address) => taken.push(address),
+                None => {
+                    self.give_back(network, &taken);
+                    return None;
+                }
+            }
+        }
+        (!taken.is_empty()).then_some(taken)
+    }
+
+    /// Tries the subnets in round-robin order. Within a subnet, takes the lowest address that is neither in use nor recently freed. If
+    /// only recently freed addresses are left, takes the address that has been free longest.
+    pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
+        let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
+            .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
+            .collect();
+        let places = self.places.entry(network.id.clone());
+        let places = places.or_insert_with(|| Places::read(&self.state, self.now, &network.id));
+        // The number of allocated addresses determines which subnet is tried first, so no round-robin position is stored.
+        let turn = match subnets.len() {
+            1 => 0,
+            _ => {
+                let resting = places.queue.iter().map(|(_, address)| address);
+                let all = places.used.iter().chain(resting);
+                all.filter(|a| Family::of(**a) == family).count()
+            }
+        };
+        for (subnet, pool) in (0..subnets.len()).map(|n| subnets[(turn + n) % subnets.len()]) {
+            let key = (network.id.clone(), subnet);
+            let start = *self.cursor.get(&key).unwrap_or(&number(pool.network()));
+            let found = (start..=number(pool.broadcast()))
+                .filter_map(|at| numbered(family, at))
+                .find(|address| is_host(&subnet, *address) && places.is_fresh(address));
+            if let Some(address) = found {
+                places.take(address);
+                self.cursor.insert(key, number(address));
+                return IpNet::new(address, subnet.prefix_len()).ok().map(Address::from);
+            }
+            self.cursor.insert(key, u128::MAX);
+        }
+        let (address, subnet) = places.queue.iter().find_map(|(_, address)| {
+            let mut subnets = subnets.iter();
+            let home = subnets.find(|(subnet, pool)| pool.contains(address) && is_host(subnet, *address));
+            Some((*address, home?.0))
+        })?;
+        places.take(address);
+        IpNet::new(address, subnet.prefix_len()).ok().map(Address::from)
+    }
+
+    fn give_back(&mut self, network: &Network, addresses: &[Address]) {
+        for address in addresses.iter().map(|a| a.ip()) {
+            self.of(&network.id).give_back(address);
+        }
+    }
+
+    pub fn usage(&mut self, network: &Network) -> Vec<Usage> {
+        let used = &self.of(&network.id).used;
+        let of = |config: &IpamConfig| {
+            let subnet: IpNet = config.subnet.parse().ok()?;
+            let range = config.range.parse().unwrap_or(subnet);
+            let within = |net: &IpNet| used.iter().filter(|a| net.contains(*a)).count() as u64;
+            // Counts the network and broadcast addresses, which no endpoint can have.
+            let own = |net: &IpNet| {
+                let ends = [subnet.network(), subnet.broadcast()];
+                ends.iter()
+                    .filter(|a| net.contains(*a) && !is_host(&subnet, **a) && !used.contains(a))
+                    .count() as u64
+            };
+            let size = 1_u64
+                .checked_shl(u32::from(range.max_prefix_len() - range.prefix_len()))
+                .unwrap_or(u64::MAX);
+            Some(Usage {
+                subnet: config.subnet.clone(),
+                used: within(&subnet) + own(&subnet),
+                free: size.saturating_sub(within(&range) + own(&range)),
+            })
+        };
+        network.ipam.iter().filter_map(of).collect()
+    }
+
+    /// Takes the address that a user asked for.
+    pub fn take_wished(&mut self, network: &Network, address: IpAddr) -> Result<Address, Unavailable> {
+        let (_, subnet) = subnets_of(network, Family::of(address))
+            .find(|(_, s)| is_host(s, address))
+            .ok_or(Unavailable::Outside)?;
+        let address = IpNet::new(address, subnet.prefix_len()).map_err(|_| Unavailable::Outside)?;
+        match self.of(&network.id).take(address.addr()) {
+            true => Ok(address.into()),
+            false => Err(Unavailable::InUse),
+        }
+    }
+
+    /// Whether each of the networks has a free address. This check allocates nothing.
+    pub fn has_room<'a>(&mut self, mut networks: impl Iterator<Item = &'a Network>) -> bool {
+        networks.all(|network| {
+            let Some(taken) = self.take(network) else {
+                return false;
+            };
+            self.give_back(network, &taken);
+            true
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object.
+//!
+//! Applying is deterministic, because the command carries the time, ids and seeds. A refused command changes only the Raft index,
+//! because each handler finishes its checks before it writes.
+
+mod attachment;
+mod cluster;
+mod cron;
+mod entry;
+mod import;
+mod ingress;
+mod join_token;
+mod level;
+mod moves;
+pub(super) mod network;
+mod node;
+mod payload;
+mod probe_key;
+mod retire;
+mod service;
+mod task;
+mod volume_backups;
+mod volume_records;
+mod volume_replication;
+
+use skep_model::*;
+
+use crate::refusal::{blocked, refuse};
+use crate::state::ClusterState;
+use entry::{Answer, At};
+
+impl ClusterState {
+    /// Applies the log entry at `index`. A repeated command changes nothing and gets the same answer as the first time.
+    pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
+        self.index = index;
+        if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {
+            return known;
+        }
+        let applied = self.apply_new(index, command);
+        if let Some(ticket) = command.ticket {
+            self.answers.keep(ticket, &applied);
+        }
+        applied
+    }
+
+    fn apply_new(&mut self, index: u64, command: &Command) -> Applied {
+        let at = At {
+            index,
+            now: command.now,
+        };
+        let answer = match &command.change {
+            Some(change) => self.change(at, change),
+            // An unknown command does not get here, because it makes the manager halt (`control/src/raft/halt.rs`).
+            None => Err(refuse(Code::Unimplemented, "the command is empty")),
+        };
+        match answer {
+            Ok(applied) => {
+                self.resting.expire(at.now);
+                Applied { index, ..applied }
+            }
+            Err(refused) => Applied {
+                index,
+                refused: Some(refused),
+                ..Applied::default()
+            },
+        }
+    }
+
+    fn change(&mut self, at: At, change: &Change) -> Answer {
+        if self.cluster.is_none() && !matches!(change, Change::InitCluster(_)) {
+            return Err(blocked("the swarm is not initialized"));
+        }
+        match change {
+            Change::InitCluster(c) => cluster::init(self, at, c),
+            Change::UpdateCluster(c) => cluster::update(self, at, c),
+            Change::ForceNewCluster(c) => node::force_new_cluster(self, at, c).inspect(|_| {
+                moves::abandon(self, at);
+                volume_backups::abandon(self, at);
+                volume_replication::abandon(self);
+                volume_records::reports::state_restored(self, at);
+            }),
+            Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
+            Change::CreateNode(c) => node::create(self, at, c),
+            Change::UpdateNode(c) => node::update(self, at, c),
+            Change::ReportNode(c) => node::report(self, at, c),
+            Change::RemoveNode(c) => node::remove(self, at, c),
+            Change::CreateService(c) => service::create(self, at, c),
+            Change::ImportService(c) => import::service(self, at, c),
+            Change::UpdateService(c) => service::update(self, at, c),
+            Change::RemoveService(c) => service::remove(self, at, c),
+            Change::CreateNetwork(c) => network::create(self, at, c),
+            Change::RemoveNetwork(c) => network::remove(self, at, c),
+            Change::PlanTasks(c) => task::plan(self, at, c),
+            Change::ReportTasks(c) => task::report(self, at, c),
+            Change::CreateAttachment(c) => attachment::create(self, at, c),
+            Change::UpdateAttachment(c) => attachment::update(self, at, c),
+            Change::CreateIngressAddress(c) => ingress::create(self, at, c),
+            Change::RemoveIngressAddress(c) => ingress::remove(self, c),
+            Change::RankIngressAddresses(c) => ingress::rank(self, at, c),
+            Change::MoveIngressAddress(c) => ingress::move_to(self, at, c),
+            Change::RaiseLevel(c) => level::raise(self, at, c),
+            Change::CreatePayload(c) => payload::create(self, at, c),
+            Change::UpdatePayload(c) => payload::update(self, at, c),
+            Change::RemovePayload(c) => payload::remove(self, c),
+            Change::CreateJoinToken(c) => join_token::create(self, at, c),
+            Change::RemoveJoinToken(c) => join_token::remove(self, at, c),
+            Change::TurnProbeKey(c) => probe_key::turn(self, at, c),
+            Change::RunService(c) => cron::run(self, at, c),
+            Change::StartMoves(c) => moves::start(self, at, c),
+            Change::CancelMove(c) => moves::cancel(self, at, c),
+            Change::ReportMove(c) => moves::report(self, at, c),
+            Change::ReportVolumes(c) => volume_records::reports::report(self, at, c),
+            Change::ChooseVolume(c) => volume_records::choice::choose(self, at, c),
+            Change::ImportVolumes(c) => volume_records::choice::import(self, at, c),
+            Change::ForgetVolume(c) => volume_records::choice::forget(self, c),
+            Change::SetBackupRepository(c) => volume_backups::set_repository(self, at, c),
+            Change::SetBackupPassword(c) => volume_backups::set_password(self, c),
+            Change::StartVolumeJob(c) => volume_backups::start(self, at, c),
+            Change::CancelVolumeJob(c) => volume_backups::cancel(self, at, c),
+            Change::ReportVolumeJob(c) => volume_backups::report(self, at, c),
+            Change::SetReplicationInterval(c) => volume_replication::set_interval(self, at, c),
+            Change::PlanReplication(c) => volume_replication::plan(self, at, c),
+            Change::ReportReplication(c) => volume_replication::report(self, at, c),
+            Change::ReportLease(c) => volume_replication::report_lease(self, at, c),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Gives a plain container (`docker run --network`, optionally with `--ip`) an address on an attachable network. Frees the address
+//! when the container is removed. Returns the errors "not manually attachable" and "Address already in use".
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use crate::address::{self, AddressBook, Family, Unavailable};
+use crate::network::sources;
+use crate::refusal::{blocked, duplicate, invalid, not_found, refuse};
+use crate::state::{ClusterState, Rested};
+
+pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer {
+    if state.attachments.contains_key(&c.id) || state.tasks.contains_key(&c.id) {
+        return Err(duplicate("attachment", &c.id));
+    }
+    if !state.nodes.contains_key(&c.node_id) {
+        return Err(not_found("node", &c.node_id));
+    }
+    let network = state
+        .networks
+        .get(&c.network)
+        .or_else(|| state.network_named(&c.network))
+        .cloned()
+        .ok_or_else(|| not_found("network", &c.network))?;
+    if !network.spec.attachable {
+        let message = format!("network {} not manually attachable", network.spec.name);
+        return Err(refuse(Code::PermissionDenied, message));
+    }
+    let sources = sources::check(state, c.sources.as_ref())?;
+    let mut book = AddressBook::new(state, at.now);
+    let mut addresses = Vec::new();
+    let wishes = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
+    // On a node-local network, the node's Engine gives out the address and handles `--ip`.
+    for (family, wish) in wishes.filter(|_| !network.spec.is_node_local()) {
+        if !wish.is_empty() {
+            addresses.push(wished(&mut book, &network, family, wish)?);
+        } else if address::subnets_of(&network, family).next().is_some() {
+            let free = book.take_one(&network, family);
+            let none = || blocked("could not find an available IP");
+            addresses.push(free.ok_or_else(none)?);
+        }
+    }
+    let address = addresses.first().copied();
+    let attachment = Attachment {
+        id: c.id.clone(),
+        meta: at.created(),
+        node_id: c.node_id.clone(),
+        network: NetworkAttachment {
+            network_id: network.id.clone(),
+            addresses,
+            aliases: Vec::new(),
+        },
+        sources,
+        container_id: String::new(),
+        names: c.names.clone(),
+        links: c.links.clone(),
+        stopped: false,
+    };
+    state.attachments.insert(c.id.clone(), Arc::new(attachment));
+    Ok(Applied {
+        address,
+        ..Default::default()
+    })
+}
+
+fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str) -> Result<Address, Refused> {
+    let name = &network.spec.name;
+    let address: Option<IpAddr> = text.parse().ok();
+    let address = address.filter(|address| Family::of(*address) == family);
+    let address = address.ok_or_else(|| {
+        let kind = if family == Family::V4 { "IPv4" } else { "IPv6" };
+        invalid(format!("invalid {kind} address: {text}"))
+    })?;
+    book.take_wished(network, address).map_err(|why| match why {
+        Unavailable::Outside => invalid(format!(
+            "no configured subnet of network {name} contains the address {address}"
+        )),
+        Unavailable::InUse => blocked(format!("Address already in use: {address} on network {name}")),
+    })
+}
+
+/// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is allowed, because nodes may retry.
+pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer {
+    let Some(attachment) = state.attachments.get(&c.id).cloned() else {
+        return if c.remove {
+            Ok(Applied::default())
+        } else {
+            Err(not_found("attachment", &c.id))
+        };
+    };
+    if attachment.node_id != c.node_id {
+        let message = format!("attachment {} belongs to another node", c.id);
+        return Err(refuse(Code::PermissionDenied, message));
+    }
+    if c.remove {
+        free(state, &attachment, &Rested::free(at.now));
+        return Ok(Applied::default());
+    }
+    let mut updated = Attachment::clone(&attachment);
+    if let Some(container_id) = &c.container_id {
+        updated.container_id.clone_from(container_id);
+    }
+    updated.stopped = c.stopped.unwrap_or(attachment.stopped);
+    if updated != *attachment {
+        at.touch(&mut updated.meta);
+        state.attachments.insert(c.id.clone(), Arc::new(updated));
+    }
+    Ok(Applied::default())
+}
+
+/// Removes the attachment and frees its addresses. `rested` says how long their reuse is delayed.
+pub fn free(state: &mut ClusterState, attachment: &Attachment, rested: &Rested) {
+    state.attachments.remove(&attachment.id);
+    for address in &attachment.network.addresses {
+        state.rest(&attachment.network.network_id, *address, rested.clone());
+    }
+}

@@ -1,0 +1,43 @@
+//! Gives each command handler the index and time of the log entry being applied. Derives object versions from these values.
+
+use skep_model::*;
+
+use crate::refusal::refuse;
+
+/// The error text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`). Tools retry when they see this text.
+const OUT_OF_SEQUENCE: &str = "update out of sequence";
+
+pub type Answer = Result<Applied, Refused>;
+
+/// The Raft index and the time of the command that is being applied. Commands that share a log entry have the same index, so an index
+/// is no unique name for a command.
+#[derive(Clone, Copy)]
+pub struct At {
+    pub index: u64,
+    pub now: Timestamp,
+}
+
+impl At {
+    pub fn created(self) -> Meta {
+        Meta {
+            version: self.index,
+            created_at: self.now,
+            updated_at: self.now,
+        }
+    }
+
+    pub fn touch(self, meta: &mut Meta) {
+        meta.version = self.index;
+        meta.updated_at = self.now;
+    }
+}
+
+/// Refuses an update if a user has changed the object since the client read `version`. `asked` is the version of the last change by a
+/// user. Later writes by the swarm itself, such as a node's state or an update's progress, cause no conflict.
+pub fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
+    if (asked..=meta.version).contains(&version) {
+        Ok(())
+    } else {
+        Err(refuse(Code::Unknown, OUT_OF_SEQUENCE))
+    }
+}

@@ -1,0 +1,59 @@
+//! Creates a service that moves in from a running Docker swarm, with the history of its tasks. `migrate/src/core/import.rs` makes the
+//! command.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use super::{service, task};
+use crate::state::{ClusterState, has_ended};
+
+/// The service passes the same checks as a new service, and gets new virtual IPs.
+pub fn service(state: &mut ClusterState, at: At, c: &ImportService) -> Answer {
+    let old = &c.service;
+    // The old swarm may have chosen published ports that the spec leaves open.
+    let mut spec = old.spec.clone();
+    if let Some(endpoint) = &mut spec.endpoint {
+        endpoint.ports.clone_from(&old.ports);
+    }
+    let id = old.id.clone();
+    service::create(state, at, &CreateService { id, spec })?;
+    if let Some(mut made) = state.services.edit(&old.id) {
+        made.spec = old.spec.clone();
+        made.previous_spec.clone_from(&old.previous_spec);
+        made.import.clone_from(&old.import);
+        made.meta.created_at = old.meta.created_at;
+    }
+    for ended in c.tasks.iter().filter(|task| has_ended(task)) {
+        let task = Task {
+            meta: Meta {
+                version: at.index,
+                ..ended.meta
+            },
+            service_id: old.id.clone(),
+            spec: old.spec.task.clone(),
+            spec_version: at.index,
+            networks: Vec::new(),
+            ..ended.clone()
+        };
+        if !state.tasks.contains_key(&task.id) {
+            state.tasks.insert(task.id.clone(), Arc::new(task));
+        }
+    }
+    let successors = c
+        .tasks
+        .iter()
+        .filter(|task| !has_ended(task))
+        .map(|task| TaskStep {
+            action: Some(TaskAction::Create(CreateTask {
+                id: task.id.clone(),
+                service_id: old.id.clone(),
+                slot: task.slot,
+                desired_state: TaskState::Running.into(),
+                ..CreateTask::default()
+            })),
+        });
+    let steps = successors.collect();
+    task::plan(state, at, &PlanTasks { steps })
+}

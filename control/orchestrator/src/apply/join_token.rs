@@ -1,0 +1,67 @@
+//! Stores the join tokens of `skep swarm token`, limits their number, and counts their uses. Returns the error
+//! "the join token has expired or was used up".
+//!
+//! A use is counted when the joining node is stored. So if a token has one use left, only one node can join with it.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use crate::refusal::{blocked, not_found};
+use crate::state::ClusterState;
+
+/// The maximum number of join tokens that are valid at the same time.
+const MOST: usize = 1000;
+
+pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
+    let tokens = valid_tokens(state, at)?;
+    if tokens.len() >= MOST {
+        return Err(blocked(format!(
+            "the swarm has {MOST} join tokens: remove some first (skep swarm token rm)"
+        )));
+    }
+    tokens.push(JoinToken {
+        created_at: at.now,
+        ..c.token.clone()
+    });
+    Ok(Applied::default())
+}
+
+pub fn remove(state: &mut ClusterState, at: At, c: &RemoveJoinToken) -> Answer {
+    let tokens = valid_tokens(state, at)?;
+    let before = tokens.len();
+    tokens.retain(|token| token.id != c.id);
+    if tokens.len() == before {
+        return Err(not_found("join token", &c.id));
+    }
+    Ok(Applied::default())
+}
+
+/// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after all other checks of the
+/// joining node have passed.
+pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
+    if id.is_empty() {
+        return Ok(());
+    }
+    let tokens = valid_tokens(state, at)?;
+    let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
+        return Err(blocked(
+            "the join token has expired or was used up: make another one with skep swarm token",
+        ));
+    };
+    if let Some(left) = &mut token.uses_left {
+        *left -= 1;
+    }
+    Ok(())
+}
+
+/// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record stays the same, so token
+/// changes never conflict with a user's update.
+fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
+    let cluster = state.cluster.as_mut();
+    let cluster = cluster.ok_or_else(|| blocked("the swarm is not initialized"))?;
+    let tokens = &mut Arc::make_mut(cluster).join_tokens;
+    tokens.retain(|token| token.is_valid(at.now));
+    Ok(tokens)
+}

@@ -1,0 +1,262 @@
+//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `core/address.rs` finds free subnets. Returns the
+//! errors "Pool overlaps with other one" and "network ... is in use by".
+//!
+//! A new network is refused unless its subnets and VNI can be allocated immediately.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use super::task;
+use crate::address::{self, Family};
+use crate::gateway::is_gateway_task;
+use crate::refusal::{blocked, duplicate, invalid, not_found, refuse};
+use crate::state::*;
+
+pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
+    let name = &c.spec.name;
+    if state.networks.contains_key(&c.id) {
+        return Err(duplicate("network", &c.id));
+    }
+    if state.network_named(name).is_some() {
+        return Err(duplicate("network with name", name));
+    }
+    if let Some(present) = state.ingress().filter(|_| c.spec.ingress) {
+        return Err(refuse(
+            Code::AlreadyExists,
+            format!("ingress network ({}) is already present", present.id),
+        ));
+    }
+    let (ipam, vni) = if c.spec.is_node_local() {
+        (Vec::new(), 0)
+    } else {
+        state.taken = address::taken(state);
+        (subnets(state, at, &c.spec)?, vni(state, &c.spec)?)
+    };
+    for subnet in ipam.iter().filter_map(|config| config.subnet.parse().ok()) {
+        state.resting.remove(&(String::new(), subnet));
+    }
+    let network = Network {
+        id: c.id.clone(),
+        meta: at.created(),
+        spec: c.spec.clone(),
+        vni,
+        ipam,
+    };
+    state.networks.insert(c.id.clone(), Arc::new(network));
+    Ok(Applied::default())
+}
+
+/// Returns the VNI that the spec asks for, or else allocates the next free VNI.
+fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
+    if let Some(vni) = asked_vni(spec)? {
+        return match state.networks.by(By::Vni, &vni.to_string()).next() {
+            Some(other) => {
+                let name = &other.spec.name;
+                let text = format!("failed to obtain vxlan id {vni}: network {name} has it");
+                Err(blocked(text))
+            }
+            None => Ok(vni),
+        };
+    }
+    let vni = address::next_vni(state).ok_or_else(|| blocked("no VNI is left for another network"))?;
+    state.last_vni = vni;
+    Ok(vni)
+}
+
+/// Returns the first VNI listed in the driver option [`VNI_OPTION`]. Swarm uses one VNI per subnet, but Skep uses one per network.
+///
+/// # Errors
+/// An entry of the list is not a valid VNI.
+pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
+    let Some(list) = spec.options.get(VNI_OPTION) else {
+        return Ok(None);
+    };
+    let one = |text: &str| match text.trim().parse() {
+        Ok(vni) if address::VNIS.contains(&vni) => Ok(vni),
+        _ => Err(invalid(format!(
+            "invalid vxlan id value {text:?} passed: it must be from {} to {}",
+            address::VNIS.start(),
+            address::VNIS.end()
+        ))),
+    };
+    let all: Vec<u32> = list.split(',').map(one).collect::<Result<_, _>>()?;
+    Ok(all.first().copied())
+}
+
+/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet is enough, because stack files have no other way to enable IPv6.
+pub fn has_ipv6(spec: &NetworkSpec) -> bool {
+    spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
+}
+
+/// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets the next free subnet.
+fn subnets(state: &ClusterState, at: At, spec: &NetworkSpec) -> Result<Vec<IpamConfig>, Refused> {
+    let mut taken: Vec<IpamConfig> = Vec::new();
+    for family in Family::ALL {
+        if family == Family::V6 && !has_ipv6(spec) {
+            continue;
+        }
+        let theirs = spec.subnets().iter().filter(|c| family_of(c) == family);
+        let none = IpamConfig::default();
+        let theirs = theirs.collect::<Vec<_>>();
+        let theirs = if theirs.is_empty() { vec![&none] } else { theirs };
+        let several = theirs.len() > 1;
+        for config in theirs {
+            let subnet = if config.subnet.is_empty() {
+                next_subnet(state, at, family, several)?
+            } else {
+                asked_subnet(state, config, &taken)?
+            };
+            taken.push(IpamConfig {
+                subnet: subnet.to_string(),
+                range: range(config, &subnet)?,
+                gateway: gateway(config, &subnet)?.to_string(),
+                reserved: reserved(config, &subnet)?,
+            });
+        }
+    }
+    Ok(taken)
+}
+
+fn family_of(config: &IpamConfig) -> Family {
+    if config.is_ipv6() { Family::V6 } else { Family::V4 }
+}
+
+fn next_subnet(state: &ClusterState, at: At, family: Family, several: bool) -> Result<IpNet, Refused> {
+    if several {
+        return Err(invalid("a network with several subnets must name each of them"));
+    }
+    address::next_subnet(state, at.now, family).ok_or_else(|| {
+        let kind = match family {
+            Family::V4 => "IPv4",
+            Family::V6 => "IPv6",
+        };
+        blocked(format!(
+                "could not find an available, non-overlapping {kind} address pool among the defaults to assign to the network"
+            ),
+        )
+    })
+}
+
+fn asked_subnet(state: &ClusterState, config: &IpamConfig, taken: &[IpamConfig]) -> Result<IpNet, Refused> {
+    let subnet = match config.subnet.parse::<IpNet>() {
+        Ok(subnet) => subnet.trunc(),
+        Err(_) => return Err(invalid(format!("invalid subnet {}: not a CIDR", config.subnet))),
+    };
+    let others = address::subnets(state);
+    let own = taken
+        .iter()
+        .filter_map(|c| Some((c.subnet.parse().ok()?, "itself")));
+    if let Some((other, name)) = others
+        .into_iter()
+        .chain(own)
+        .find(|(o, _)| address::overlap(o, &subnet))
+    {
+        return Err(invalid(format!(
+            "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other} of network {name}"
+        )));
+    }
+    if let Some((inside, node)) = address::underlay(state).find(|(a, _)| subnet.contains(a)) {
+        return Err(invalid(format!(
+            "invalid pool request: {subnet} contains {inside}, the address of node {node}"
+        )));
+    }
+    if let Some(inside) = address::ingress(state).find(|a| subnet.contains(a)) {
+        return Err(invalid(format!(
+            "invalid pool request: {subnet} contains {inside}, an ingress address of the swarm"
+        )));
+    }
+    Ok(subnet)
+}
+
+fn range(config: &IpamConfig, subnet: &IpNet) -> Result<String, Refused> {
+    if config.range.is_empty() {
+        return Ok(String::new());
+    }
+    match config.range.parse::<IpNet>() {
+        Ok(range) if subnet.contains(&range) => Ok(range.trunc().to_string()),
+        _ => Err(invalid(format!(
+            "invalid ip-range {}: not in subnet {subnet}",
+            config.range
+        ))),
+    }
+}
+
+fn gateway(config: &IpamConfig, subnet: &IpNet) -> Result<IpAddr, Refused> {
+    let wished = config.gateway.parse::<IpAddr>();
+    let gateway = if config.gateway.is_empty() {
+        address::first_host(subnet)
+    } else {
+        wished.ok().filter(|gateway| address::is_host(subnet, *gateway))
+    };
+    gateway.ok_or_else(|| {
+        invalid(format!(
+            "invalid gateway {}: not an address of subnet {subnet}",
+            config.gateway
+        ))
+    })
+}
+
+fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, String>, Refused> {
+    for (name, text) in &config.reserved {
+        if !text.parse::<IpAddr>().is_ok_and(|a| subnet.contains(&a)) {
+            return Err(invalid(format!(
+                "invalid auxiliary address {name}: parent subnet {subnet} doesn't contain this address"
+            )));
+        }
+    }
+    Ok(config.reserved.clone())
+}
+
+/// Removes a network. Tasks that are shutting down do not block the removal, because `stack rm` does not wait for them (swarmkit
+/// manager/controlapi/network.go). The gateway does not block the removal either, because it joins networks automatically.
+pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
+    let network = state
+        .networks
+        .get(&c.id)
+        .cloned()
+        .ok_or_else(|| not_found("network", &c.id))?;
+    for service in state.services.values() {
+        if network.spec.ingress && uses_ingress(&service.ports) {
+            return Err(blocked(format!(
+                "ingress network cannot be removed because service {} depends on it",
+                service.id
+            )));
+        }
+        if networks_of(&service.spec).iter().any(|n| n.target == c.id) {
+            return Err(in_use(&c.id, "service", &service.id));
+        }
+    }
+    let user = state
+        .tasks
+        .by(By::Network, &c.id)
+        .filter(|task| !is_gateway_task(task))
+        .find(|t| is_wanted(t) && !has_ended(t));
+    if let Some(task) = user {
+        return Err(in_use(&c.id, "task", &task.id));
+    }
+    if let Some(a) = state.attachments.values().find(|a| a.network.network_id == c.id) {
+        return Err(in_use(&c.id, "task", &a.id));
+    }
+    task::disconnect_gateway(state, at, &c.id);
+    state.networks.remove(&c.id);
+    state.resting.remove_network(&c.id);
+    for subnet in network
+        .ipam
+        .iter()
+        .filter_map(|config| config.subnet.parse().ok())
+    {
+        state
+            .resting
+            .insert((String::new(), subnet), Rested::free(at.now));
+    }
+    Ok(Applied::default())
+}
+
+fn in_use(network: &str, kind: &str, by: &str) -> Refused {
+    blocked(format!("network {network} is in use by {kind} {by}"))
+}

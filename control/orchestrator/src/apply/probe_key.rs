@@ -1,0 +1,45 @@
+//! After a node leaves or is removed, replaces the key that signs liveness probes. `core/probe_key.rs` decides when each step is due.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use crate::refusal::blocked;
+use crate::state::ClusterState;
+
+/// Records that a departed node knows the probe keys. The leader generates the new key, because `apply` cannot use random numbers.
+pub fn expose(state: &mut ClusterState) {
+    if let Some(cluster) = &mut state.cluster {
+        Arc::make_mut(cluster).is_probe_key_exposed = true;
+    }
+}
+
+pub fn turn(state: &mut ClusterState, at: At, c: &TurnProbeKey) -> Answer {
+    let since = |cluster: &Arc<Cluster>| cluster.probe_key_change.as_ref().map_or(0, |change| change.since);
+    let cluster = state.cluster.as_mut().filter(|cluster| since(cluster) == c.done);
+    let cluster = cluster.ok_or_else(|| blocked("the probe keys have changed meanwhile"))?;
+    let cluster = Arc::make_mut(cluster);
+    let change = cluster.probe_key_change.take();
+    let is_taken_over = change.as_ref().is_some_and(|change| change.is_taken_over);
+    cluster.probe_key_change = match change {
+        // No node signs with the old key any more.
+        Some(_) if is_taken_over => None,
+        // No node signs with the new key yet. A node that has left in the meantime may know the new key, so that key is replaced too.
+        _ if cluster.is_probe_key_exposed => {
+            cluster.is_probe_key_exposed = false;
+            Some(ProbeKeyChange {
+                other: c.key.clone(),
+                is_taken_over: false,
+                since: at.index,
+            })
+        }
+        Some(new) => Some(ProbeKeyChange {
+            other: std::mem::replace(&mut cluster.probe_key, new.other),
+            is_taken_over: true,
+            since: at.index,
+        }),
+        None => None,
+    };
+    Ok(Applied::default())
+}

@@ -1,0 +1,238 @@
+//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `core/volume_backups.rs` has the rules.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use super::volume_records::generation::{ensure, issue, issue_from_backup, update};
+use crate::refusal::{blocked, invalid, not_found};
+use crate::state::ClusterState;
+use crate::volume::backups::due::{busy, not_in_place};
+use crate::volume::local;
+
+/// The number of finished jobs that the state keeps for `skep volume jobs`.
+const HISTORY: usize = 100;
+const NO_REPOSITORY: &str = "the swarm has no backup repository: set one with 'skep volume repository'";
+
+pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository) -> Answer {
+    let is_same = |old: &Arc<BackupRepository>| {
+        c.repository.as_ref().is_some_and(|new| {
+            let (old, new) = (&old.item, &new.item);
+            (&old.location, &old.master_key) == (&new.location, &new.master_key)
+        })
+    };
+    let old = state.backup_repository.clone().filter(is_same);
+    if old.is_none() {
+        fail_all(state, at, VolumeJobPhase::Working, "the repository has changed");
+    }
+    for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
+        update(state, &id, |record| {
+            // New keys may fix what has failed, so the next backups need not wait.
+            record.backup_failed_at = 0;
+            if old.is_none() {
+                forget_backups(record);
+            }
+        });
+    }
+    state.backup_repository = c.repository.clone().map(|new| {
+        Arc::new(BackupRepository {
+            since: old.as_ref().map_or(at.now, |old| old.since),
+            pruned_at: old.as_ref().map_or(0, |old| old.pruned_at),
+            prune_error: String::new(),
+            ..new
+        })
+    });
+    Ok(Applied::default())
+}
+
+fn forget_backups(record: &mut VolumeRecord) {
+    record.backup = None;
+    record.backup_error.clear();
+    record.has_unrecorded_backups = false;
+    if !record.is_established && record.source() == VolumeSource::Backup {
+        record.set_source(VolumeSource::Adopt);
+        record.restored = None;
+    }
+}
+
+pub fn set_password(state: &mut ClusterState, c: &SetBackupPassword) -> Answer {
+    let repository = state
+        .backup_repository
+        .as_mut()
+        .ok_or_else(|| blocked(NO_REPOSITORY))?;
+    Arc::make_mut(repository)
+        .unconfirmed_password
+        .clone_from(&c.unconfirmed);
+    Ok(Applied::default())
+}
+
+pub fn start(state: &mut ClusterState, at: At, requested: &VolumeJob) -> Answer {
+    match &requested.recovery_point {
+        None if state.backup_repository.is_none() => return Err(blocked(NO_REPOSITORY)),
+        None => {}
+        Some(recovery_point) => {
+            let replication = state
+                .volume_replications
+                .get(&recovery_point.replication_id)
+                .filter(|replication| replication.from == requested.node_id);
+            let has_all = |replication: &Arc<VolumeReplication>| {
+                requested
+                    .volumes
+                    .iter()
+                    .all(|volume| replication.volumes.contains(volume))
+            };
+            if requested.kind() != VolumeJobKind::Restore || !replication.is_some_and(has_all) {
+                return Err(not_found("copy", &recovery_point.replication_id));
+            }
+        }
+    }
+    if !state.nodes.contains_key(&requested.node_id) {
+        return Err(not_found("node", &requested.node_id));
+    }
+    let is_prune = requested.kind() == VolumeJobKind::Prune;
+    if state.volume_jobs.contains_key(&requested.id) || requested.volumes.is_empty() != is_prune {
+        return Err(invalid("a job needs a new id, and volumes unless it prunes"));
+    }
+    if let Some(reason) = busy(state, &requested.node_id, &requested.volumes) {
+        return Err(blocked(reason));
+    }
+    let is_backup = requested.kind() == VolumeJobKind::Backup;
+    if let Some(reason) = not_in_place(state, &requested.node_id, &requested.volumes).filter(|_| is_backup) {
+        return Err(blocked(reason));
+    }
+    let last = state.volume_jobs.values().map(|job| job.number).max();
+    let mut finished: Vec<_> = state
+        .volume_jobs
+        .values()
+        .filter(|job| !job.is_open())
+        .cloned()
+        .collect();
+    finished.sort_by_key(|job| std::cmp::Reverse(job.number));
+    for old in finished.into_iter().skip(HISTORY) {
+        state.volume_jobs.remove(&old.id);
+    }
+    if requested.kind() != VolumeJobKind::Test {
+        ensure(state, at, &requested.node_id, &requested.volumes);
+    }
+    let job = VolumeJob {
+        number: last.unwrap_or(0) + 1,
+        created_at: at.now,
+        phase: VolumeJobPhase::Working as i32,
+        status: VolumeJobStatus::default(),
+        ..requested.clone()
+    };
+    state.volume_jobs.insert(requested.id.clone(), Arc::new(job));
+    Ok(Applied::default())
+}
+
+pub fn cancel(state: &mut ClusterState, at: At, c: &CancelVolumeJob) -> Answer {
+    let job = state
+        .volume_jobs
+        .get(&c.id)
+        .ok_or_else(|| not_found("job", &c.id))?;
+    if job.phase() == VolumeJobPhase::Swapping && state.nodes.contains_key(&job.node_id) {
+        let node = state.name_of_node(&job.node_id);
+        return Err(blocked(format!(
+            "it is too late: {node} may have swapped the data"
+        )));
+    }
+    fail(state, at, &c.id, &c.reason);
+    Ok(Applied::default())
+}
+
+/// Ends all open jobs. A manager that goes on from old data must not repeat a restore that is long over.
+pub fn abandon(state: &mut ClusterState, at: At) {
+    fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
+}
+
+/// Fails the jobs that have not come further than `phase`.
+fn fail_all(state: &mut ClusterState, at: At, phase: VolumeJobPhase, reason: &str) {
+    let jobs = state.volume_jobs.values().filter(|job| job.phase() <= phase);
+    for id in jobs.map(|job| job.id.clone()).collect::<Vec<_>>() {
+        fail(state, at, &id, reason);
+    }
+}
+
+fn fail(state: &mut ClusterState, at: At, id: &str, reason: &str) {
+    let status = VolumeJobStatus {
+        error: reason.to_string(),
+        ..VolumeJobStatus::default()
+    };
+    advance(state, at, id, VolumeJobPhase::Failed, status);
+}
+
+/// Reports may be repeated or late. A report of an earlier phase changes nothing.
+pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumeJob) -> Answer {
+    let is_valid = |job: &Arc<VolumeJob>| {
+        let may_swap = job.kind() == VolumeJobKind::Restore;
+        job.node_id == c.node_id
+            && c.phase() >= job.phase()
+            && (may_swap || c.phase() != VolumeJobPhase::Swapping)
+    };
+    if state.volume_jobs.get(&c.id).is_some_and(is_valid) {
+        advance(state, at, &c.id, c.phase(), c.status.clone());
+    }
+    Ok(Applied::default())
+}
+
+fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, status: VolumeJobStatus) {
+    let Some(job) = state.volume_jobs.get_mut(id).filter(|job| job.is_open()) else {
+        return;
+    };
+    let job = Arc::make_mut(job);
+    (job.phase, job.status) = (phase as i32, status);
+    if job.is_open() {
+        return;
+    }
+    let job = job.clone();
+    if let (VolumeJobKind::Prune, Some(repository)) = (job.kind(), &mut state.backup_repository) {
+        let repository = Arc::make_mut(repository);
+        (repository.pruned_at, repository.prune_error) = (at.now, job.status.error.clone());
+    }
+    for name in &job.volumes {
+        let Some(id) = local::record(state, &job.node_id, name).map(|record| record.id.clone()) else {
+            continue;
+        };
+        match (job.kind(), phase) {
+            (VolumeJobKind::Backup, _) => update(state, &id, |record| note_backup(record, at, &job)),
+            (VolumeJobKind::Restore, VolumeJobPhase::Done) => {
+                update(state, &id, |record| note_restore(record, at, &job));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+    // The job has saved data that is no longer the volume's.
+    if record.since > job.created_at || record.state() == VolumeState::External {
+        return;
+    }
+    record.backup_error.clone_from(&job.status.error);
+    if job.status.backup.is_empty() {
+        record.backup_failed_at = at.now;
+        return;
+    }
+    record.backup = Some(BackupRef {
+        id: job.status.backup.clone(),
+        at: job.created_at,
+        number: job.number,
+        generation: record.generation,
+    });
+    record.backup_failed_at = 0;
+    record.has_unrecorded_backups = false;
+    record.is_established = true;
+}
+
+fn note_restore(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+    if job.recovery_point.is_some() {
+        return issue(record, at, VolumeSource::Existing);
+    }
+    let backup = BackupRef {
+        id: job.backup.clone(),
+        at: job.backup_at,
+        ..BackupRef::default()
+    };
+    issue_from_backup(record, at, VolumeSource::Existing, &backup);
+}

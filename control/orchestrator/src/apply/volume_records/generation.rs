@@ -1,0 +1,186 @@
+//! Creates records of volumes, issues generations, and gives a volume another node.
+
+use std::sync::Arc;
+
+use skep_model::id::object_id;
+use skep_model::*;
+
+use crate::apply::entry::At;
+use crate::root::digest;
+use crate::state::ClusterState;
+use crate::volume::local;
+use crate::volume::moves::Users;
+use crate::volume::records::lookup;
+
+/// The max number of users of one volume. A job may have many more slots; the history of its tasks keeps those on their node.
+const MAX_USERS: usize = 256;
+
+pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {
+    if let Some(mut record) = state.volumes.edit(id) {
+        change(&mut record);
+    }
+}
+
+/// Adds a volume that takes over whatever the node has under that name. Returns its id.
+pub fn create(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> String {
+    // Only managers know the key, so a worker cannot claim a volume whose id it was never told.
+    let key = state.cluster.as_ref().map(|cluster| &cluster.seen_key);
+    let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
+    let id = object_id(std::array::from_fn(|i| hash[i]));
+    let record = VolumeRecord {
+        id: id.clone(),
+        name: name.to_string(),
+        generation: at.index,
+        since: at.now,
+        node_id: node_id.to_string(),
+        hostname: state.name_of_node(node_id).to_string(),
+        ..VolumeRecord::default()
+    };
+    state.volumes.insert(id.clone(), Arc::new(record));
+    id
+}
+
+/// Records the volumes that have no record yet, for a backup, a copy or a move. No task has needed one, or a label came later.
+pub fn ensure(state: &mut ClusterState, at: At, node_id: &str, names: &[String]) {
+    for name in names {
+        if local::record(state, node_id, name).is_some() {
+            continue;
+        }
+        let mut tasks = Users::on(state, node_id).tasks();
+        tasks.retain(|task| local::of_task(state, task).contains(name));
+        let has_run = tasks
+            .iter()
+            .any(|task| task.ran_at != 0 && local::node_with_data(task) == node_id);
+        let follows = |task: &&Task| {
+            let mut mounts = lookup::mounts(state, task).into_iter();
+            mounts.any(|mount| mount.follows_slot && mount.name == *name)
+                && lookup::own(state, task).iter().all(|own| own.name != *name)
+        };
+        let users: Vec<String> = tasks.into_iter().filter(follows).map(local::user_of).collect();
+        let id = create(state, at, node_id, name);
+        update(state, &id, |record| record.is_established = has_run);
+        users.iter().for_each(|user| add_user(state, &id, user));
+    }
+}
+
+/// Makes the volume the user's only one of that name.
+pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
+    let Some(record) = state
+        .volumes
+        .get(id)
+        .filter(|record| !record.users.iter().any(|own| own == user))
+    else {
+        return;
+    };
+    let name = record.name.clone();
+    let mut users = record.users.clone();
+    if users.len() >= MAX_USERS {
+        users.retain(|user| lookup::tasks_of(state, user).next().is_some());
+    }
+    if users.len() < MAX_USERS {
+        users.push(user.to_string());
+    }
+    remove_user(state, &name, user);
+    update(state, id, |record| record.users = users);
+}
+
+/// Removes the user from its volumes of that name.
+pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
+    let own = local::used_by(state, user).filter(|record| record.name == name);
+    for id in own.map(|record| record.id.clone()).collect::<Vec<_>>() {
+        update(state, &id, |record| record.users.retain(|own| own != user));
+    }
+}
+
+/// Begins a new generation, which is newer than all data of the volume.
+pub fn issue(record: &mut VolumeRecord, at: At, source: VolumeSource) {
+    let known = record.replicas.iter().map(|replica| replica.marker.generation);
+    record.generation = at.index.max(known.fold(record.generation, u64::max) + 1);
+    record.since = at.now;
+    record.set_source(source);
+    record.set_state(VolumeState::Unknown);
+    record.resumes = 0;
+    record.is_established = false;
+    record.is_unverified = false;
+    record.restored = None;
+}
+
+/// Begins a new generation with the data of a backup, which becomes the recorded one.
+pub fn issue_from_backup(record: &mut VolumeRecord, at: At, source: VolumeSource, backup: &BackupRef) {
+    issue(record, at, source);
+    record.has_unrecorded_backups = false;
+    record.backup = Some(BackupRef {
+        generation: record.generation,
+        ..backup.clone()
+    });
+}
+
+/// Notes that the node has the data of the current generation.
+pub fn establish(state: &mut ClusterState, at: At, id: &str) {
+    update(state, id, |record| {
+        record.is_established = true;
+        record.resumes = 0;
+        record.set_state(VolumeState::InPlace);
+    });
+    if let Some(record) = state.volumes.get(id).cloned() {
+        point_tasks(state, at, &record);
+    }
+}
+
+/// Gives the volume another node, and its users' tasks with it. Another volume of that name on the node is lost.
+pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
+    let Some(known) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
+        return;
+    };
+    let mut record = VolumeRecord::clone(known);
+    if let Some(other) = local::record(state, node_id, &record.name).map(|other| other.id.clone()) {
+        update(state, &other, |other| {
+            other.node_id.clear();
+            other.lost_at = at.now;
+        });
+        if state.volumes[other.as_str()].backup.is_none() {
+            state.volumes.remove(&other);
+        }
+    }
+    let old = std::mem::replace(&mut record.node_id, node_id.to_string());
+    record
+        .left
+        .retain(|id| id != node_id && *id != old && state.nodes.contains_key(id));
+    if record.has_data() {
+        record.left.push(old);
+        point_tasks(state, at, &record);
+    }
+    record.hostname = state.name_of_node(node_id).to_string();
+    record.set_state(VolumeState::Unknown);
+    state.volumes.insert(id.to_string(), Arc::new(record));
+}
+
+/// The volume's host has joined again as this node, with the same data. So its copies are now those of the new node.
+pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
+    let name = std::slice::from_ref(&record.name);
+    let replications = state.volume_replications.values_mut();
+    for replication in replications
+        .filter(|replication| replication.covers(&record.node_id, name) && replication.to != node_id)
+    {
+        Arc::make_mut(replication).from = node_id.to_string();
+    }
+}
+
+/// Updates [`Task::volume_node`] in the tasks of the volume's users.
+fn point_tasks(state: &mut ClusterState, at: At, record: &VolumeRecord) {
+    let name = std::slice::from_ref(&record.name);
+    let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
+    let is_stale = |task: &&Task| match local::node_with_data(task) {
+        // A live task tells by its own node where its data is.
+        _ if local::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
+        node_id => *node_id != record.node_id && !task.is_data_elsewhere,
+    };
+    let stale = tasks.filter(|task| is_stale(task) && local::uses(state, task, name));
+    for id in stale.map(|task| task.id.clone()).collect::<Vec<_>>() {
+        if let Some(mut task) = state.tasks.edit(&id) {
+            task.volume_node.clone_from(&record.node_id);
+            task.is_data_moved = task.ran_at != 0;
+            at.touch(&mut task.meta);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Stores what nodes find on their disks, and follows data that turns up on another node.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::generation::{establish, relocate, transfer_replications, update};
+use crate::apply::entry::{Answer, At};
+use crate::state::{By, ClusterState};
+use crate::volume::records::decision::{is_unavailable, pending_scan};
+use crate::volume::records::lookup;
+
+/// Generations come from Raft indexes. A higher one is forged, and the next one could overflow.
+const MAX_GENERATION: u64 = 1 << 62;
+
+/// Reports may be repeated or late.
+pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
+    if !state.nodes.contains_key(&c.node_id) {
+        return Ok(Applied::default());
+    }
+    let ids = set_replicas(state, &c.node_id, &c.markers);
+    for status in &c.statuses {
+        set_state(state, at, c, status);
+    }
+    for id in ids {
+        follow_replica(state, at, &id);
+    }
+    if state.volume_scans.get(&c.node_id) == Some(&c.scan) {
+        state.volume_scans.remove(&c.node_id);
+    }
+    Ok(Applied::default())
+}
+
+/// Replaces the node's replicas. Returns the ids of all volumes that have to do with the node.
+fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
+    let known = state.volumes.by(By::Node, node_id).map(|record| &record.id);
+    let reported = markers.iter().map(|marker| &marker.id);
+    let ids = known.chain(reported).filter(|id| state.volumes.contains_key(*id));
+    let ids: BTreeSet<String> = ids.cloned().collect();
+    for id in &ids {
+        let record = &state.volumes[id.as_str()];
+        let is_replica = |marker: &&VolumeMarker| {
+            (&marker.id, &marker.name) == (id, &record.name)
+                && marker.generation < MAX_GENERATION
+                && (record.node_id != node_id || !marker.satisfies(&record.marker()))
+        };
+        let mut replicas = record.replicas.clone();
+        replicas.retain(|replica| replica.node_id != node_id);
+        replicas.extend(markers.iter().find(is_replica).map(|marker| VolumeReplica {
+            node_id: node_id.to_string(),
+            marker: marker.clone(),
+        }));
+        replicas.sort_by(|one, other| one.node_id.cmp(&other.node_id));
+        if replicas != record.replicas {
+            update(state, id, |record| record.replicas = replicas);
+        }
+    }
+    ids
+}
+
+fn set_state(state: &mut ClusterState, at: At, c: &ReportVolumes, status: &VolumeStatus) {
+    let Some(record) = state.volumes.get(&status.id).cloned() else {
+        return;
+    };
+    if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
+        return;
+    }
+    // An adopted volume is established by a task that runs, so that a task that cannot start there may go elsewhere.
+    let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
+    if status.state() == VolumeState::InPlace && has_arrived {
+        establish(state, at, &status.id);
+        if !c
+            .markers
+            .iter()
+            .any(|marker| marker.id == status.id && marker.is_restored)
+        {
+            update(state, &status.id, |record| record.restored = None);
+        }
+    } else if status.state() != record.state() {
+        update(state, &status.id, |record| {
+            record.set_state(status.state());
+            if status.state() == VolumeState::External {
+                record.is_established = false;
+                record.set_source(VolumeSource::Adopt);
+            }
+        });
+    }
+}
+
+/// Makes a replica the volume's data if no task can have written to the recorded data since.
+fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
+    let Some(record) = state.volumes.get(id).cloned() else {
+        return;
+    };
+    let is_unused = pending_scan(state).is_some() || is_unavailable(state, &record);
+    let newer = lookup::newer_replica(&record).filter(|_| is_unused);
+    let is_gone = state.nodes.get(&record.node_id).is_none_or(|node| node.has_left);
+    let rejoined = lookup::rejoined_replica(state, &record).filter(|_| is_gone);
+    let Some(replica) = newer.or(rejoined) else {
+        return;
+    };
+    if newer.is_none() {
+        transfer_replications(state, &record, &replica.node_id);
+    }
+    update(state, id, |record| {
+        record.is_established = true;
+        record.generation = replica.marker.generation;
+        record.replicas.retain(|other| other.node_id != replica.node_id);
+    });
+    relocate(state, at, id, &replica.node_id);
+    establish(state, at, id);
+}
+
+/// The node's volumes are lost, unless its host has joined again with them. Call this after the node was removed.
+pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
+    state.volume_scans.remove(&node.id);
+    for id in set_replicas(state, &node.id, &[]) {
+        if state
+            .volumes
+            .get(&id)
+            .is_none_or(|record| record.node_id != node.id)
+        {
+            continue;
+        }
+        let is_down = node.state() == NodeState::Down;
+        update(state, &id, |record| {
+            record.lost_at = if is_down { node.down_since } else { at.now }
+        });
+        follow_replica(state, at, &id);
+        let record = &state.volumes[id.as_str()];
+        let is_used = record
+            .users
+            .iter()
+            .any(|user| lookup::slot_of(state, user).is_some());
+        if lookup::is_lost(state, record) && !is_used && !lookup::is_protected(state, record) {
+            state.volumes.remove(&id);
+        }
+    }
+}
+
+/// The managers go on from an older state. Volumes may have been moved, restored and saved since.
+pub fn state_restored(state: &mut ClusterState, at: At) {
+    let has_repository = state.backup_repository.is_some();
+    for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
+        update(state, &id, |record| {
+            record.is_unverified = true;
+            record.has_unrecorded_backups = has_repository;
+        });
+    }
+    request_scans(state, at);
+}
+
+/// Requests a report from every node. Tasks on unverified volumes wait for the nodes that are not down.
+pub fn request_scans(state: &mut ClusterState, at: At) {
+    if !state.volumes.is_empty() {
+        let members = state
+            .nodes
+            .values()
+            .filter(|node| !node.has_left && node.awaited_as.is_none());
+        state.volume_scans = members.map(|node| (node.id.clone(), at.index)).collect();
+    }
+}

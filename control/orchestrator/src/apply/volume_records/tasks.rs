@@ -1,0 +1,182 @@
+//! Binds a task to its volumes when it is created, when it gets a node, and when it runs.
+
+use skep_model::*;
+
+use super::generation::{
+    add_user, create, establish, issue, issue_from_backup, relocate, remove_user, update,
+};
+use crate::apply::entry::At;
+use crate::state::{By, ClusterState};
+use crate::volume::local;
+use crate::volume::records::decision::{Decision, decide};
+use crate::volume::records::group::Group;
+use crate::volume::records::lookup;
+
+/// Makes the task's slot a user of its volumes, and notes their node in the task.
+pub fn created(state: &mut ClusterState, task: &mut Task) {
+    if task.preassigned || state.volumes.is_empty() {
+        return;
+    }
+    let user = local::user_of(task);
+    if task.volume_node.is_empty() {
+        let own = lookup::own(state, task).into_iter();
+        let released = own.filter(|record| may_leave_behind(state, task, record));
+        for name in released.map(|record| record.name.clone()).collect::<Vec<_>>() {
+            remove_user(state, &name, &user);
+        }
+    }
+    let records = lookup::of_task(state, task);
+    let with_data = |record: &&&VolumeRecord| record.has_data() && !lookup::is_lost(state, record);
+    if let Some(record) = records.iter().find(with_data) {
+        task.volume_node.clone_from(&record.node_id);
+    }
+    for id in ids(&records) {
+        add_user(state, &id, &user);
+    }
+}
+
+/// Whether a slot that was deployed again may get a new volume, as in Swarm. Its constraints rule the old node out, or it is a
+/// further replica and the old node takes no tasks. A volume that was moved, saved or copied is never left behind.
+fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
+    let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
+        node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
+    });
+    let is_replica = task.slot > 1 && !local::unique_of(state, task).contains(&record.name);
+    record.left.is_empty()
+        && !lookup::is_protected(state, record)
+        && (!lookup::allows(state, task, &record.node_id) || is_replica && !is_available)
+}
+
+/// Brings the task's volumes to its node, and records those that are new.
+pub fn assigned(state: &mut ClusterState, at: At, task_id: &str) {
+    let Some(task) = state.tasks.get(task_id).cloned() else {
+        return;
+    };
+    let mounts = lookup::mounts(state, &task);
+    if mounts.is_empty() {
+        return;
+    }
+    let before = state.clone();
+    let group = Group::of_task(&before, &task);
+    recover(state, at, &group);
+    for record in group
+        .volumes
+        .iter()
+        .filter(|record| record.node_id != task.node_id)
+    {
+        bring(state, at, &record.id, &task);
+    }
+    for mount in mounts {
+        let id = match local::record(state, &task.node_id, &mount.name) {
+            Some(record) => record.id.clone(),
+            None if mount.needs_record => create_for_node(state, at, &task.node_id, &mount.name),
+            None => continue,
+        };
+        match mount.follows_slot {
+            true => add_user(state, &id, &local::user_of(&task)),
+            false => remove_user(state, &mount.name, &local::user_of(&task)),
+        }
+    }
+    if task.volume_node.is_empty()
+        && group
+            .volumes
+            .iter()
+            .any(|record| !task.preassigned && record.has_data())
+        && let Some(mut task) = state.tasks.edit(task_id)
+    {
+        task.volume_node = task.node_id.clone();
+    }
+}
+
+/// Creates a volume. The tasks that already read it on the node become its users.
+fn create_for_node(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> String {
+    let follows = |task: &Task| {
+        let mut mounts = lookup::mounts(state, task).into_iter();
+        mounts.any(|mount| mount.follows_slot && mount.name == name)
+    };
+    let tasks = state.tasks.by(By::LiveOn, node_id);
+    let readers =
+        tasks.filter(|task| follows(task) && lookup::own(state, task).iter().all(|own| own.name != name));
+    let users: Vec<String> = readers.map(|task| local::user_of(task)).collect();
+    let id = create(state, at, node_id, name);
+    users.iter().for_each(|user| add_user(state, &id, user));
+    id
+}
+
+/// Brings a volume that has no data yet to the task's node. If there is nothing to restore, its users take the volume that the
+/// node has under that name.
+fn bring(state: &mut ClusterState, at: At, id: &str, task: &Task) {
+    let Some(record) = state.volumes.get(id).cloned() else {
+        return;
+    };
+    let has_backup = record.source() == VolumeSource::Backup;
+    let mut users = record.users.clone();
+    if !has_backup && !task.preassigned {
+        // Other replicas were on the same node only by chance.
+        let is_sibling = |user: &String| {
+            let slot = lookup::slot_of(state, user);
+            slot.is_some_and(|(service, slot)| service.id == task.service_id && slot != task.slot)
+        };
+        users.retain(|user| !is_sibling(user));
+    }
+    match local::record(state, &task.node_id, &record.name).map(|other| other.id.clone()) {
+        Some(other) if !has_backup => {
+            state.volumes.remove(id);
+            users.iter().for_each(|user| add_user(state, &other, user));
+        }
+        _ => {
+            update(state, id, |record| record.users = users);
+            relocate(state, at, id, &task.node_id);
+        }
+    }
+}
+
+/// The planner's step for a volume that has vanished under a task that waits on its node.
+pub fn recover_volume(state: &mut ClusterState, at: At, id: &str) {
+    let before = state.clone();
+    if let Some(record) = before.volumes.get(id) {
+        recover(state, at, &Group::of_volume(&before, record));
+    }
+}
+
+fn recover(state: &mut ClusterState, at: At, group: &Group) {
+    let Decision::Recover(records) = decide(group) else {
+        return;
+    };
+    for lost in records {
+        update(state, &lost.id, |record| {
+            match group.backup_of(lost) {
+                Some(backup) => {
+                    issue_from_backup(record, at, VolumeSource::Backup, backup);
+                    record.restored = Some(backup.clone());
+                }
+                None => issue(record, at, VolumeSource::Adopt),
+            }
+            record.resumes = lost.generation;
+        });
+    }
+}
+
+/// A task has begun to run, so its new volumes have data. Other sources need the node's report, because the task may have started
+/// on an earlier generation.
+pub fn running(state: &mut ClusterState, at: At, task: &Task) {
+    for mount in lookup::mounts(state, task) {
+        let is_new = |record: &&VolumeRecord| {
+            !record.is_established
+                && record.source() == VolumeSource::Adopt
+                && record.state() != VolumeState::External
+        };
+        let record = local::record(state, &task.node_id, &mount.name);
+        match record.filter(is_new).map(|record| record.id.clone()) {
+            Some(id) if task.is_data_elsewhere => {
+                update(state, &id, |record| record.set_state(VolumeState::External));
+            }
+            Some(id) => establish(state, at, &id),
+            None => {}
+        }
+    }
+}
+
+fn ids(records: &[&VolumeRecord]) -> Vec<String> {
+    records.iter().map(|record| record.id.clone()).collect()
+}

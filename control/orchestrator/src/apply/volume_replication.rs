@@ -1,0 +1,227 @@
+//! Stores the copies of volumes, the leases, and the reports of their nodes. `core/volume_replication.rs` has the rules. This file checks
+//! again that no lease gets a new epoch during its fail-over, and that no copy takes over by itself before the lease is revoked.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::entry::{Answer, At};
+use super::moves;
+use super::volume_records::generation::ensure;
+use crate::state::ClusterState;
+use crate::volume::local;
+use crate::volume::replication::{failover, policy};
+
+/// A day of recovery points, one each minute, and some more.
+const MAX_RECOVERY_POINTS: usize = 1500;
+
+/// An interval of 0 lets all copies expire that no label asks for.
+pub fn set_interval(state: &mut ClusterState, at: At, c: &SetReplicationInterval) -> Answer {
+    state.replication_interval = c.every;
+    if c.every == 0 {
+        let groups = policy::all(state);
+        let requested = groups.iter().filter(|group| group.settings.is_ok());
+        let needed: BTreeSet<String> = requested
+            .flat_map(|group| group.replications(state))
+            .map(|replication| replication.id.clone())
+            .collect();
+        for replication in state
+            .volume_replications
+            .values_mut()
+            .filter(|replication| !needed.contains(&replication.id))
+        {
+            Arc::make_mut(replication).expires_at = at.now;
+        }
+    }
+    Ok(Applied::default())
+}
+
+pub fn plan(state: &mut ClusterState, at: At, c: &PlanReplication) -> Answer {
+    for requested in &c.put {
+        put(state, at, requested);
+    }
+    for id in &c.removed {
+        let is_needed = |replication: &Arc<VolumeReplication>| {
+            failover::under_way(state, &replication.from, &replication.volumes).is_some()
+        };
+        if !state.volume_replications.get(id).is_some_and(is_needed) {
+            state.volume_replications.remove(id);
+        }
+    }
+    for requested in &c.put_leases {
+        put_lease(state, at, requested);
+    }
+    for id in &c.removed_leases {
+        let is_needed = |lease: &Arc<VolumeLease>| {
+            let mut failovers = failover::of_volumes(state, &lease.node_id, &lease.terms.volumes);
+            state.nodes.contains_key(&lease.node_id) && failovers.any(|of| of.involves(&lease.node_id))
+        };
+        if !state.volume_leases.get(id).is_some_and(is_needed) {
+            state.volume_leases.remove(id);
+        }
+    }
+    for requested in &c.automatic {
+        let is_free = |volume: &String| {
+            let mut leases = state.volume_leases.values();
+            leases.any(|lease| {
+                !lease.is_lost
+                    && lease.is_revoked()
+                    && lease.covers(&requested.from, std::slice::from_ref(volume))
+            })
+        };
+        if requested.recovery_point.is_some() && requested.volumes.iter().all(is_free) {
+            // A refusal changes nothing, and the leader proposes the fail-over again.
+            drop(moves::start(
+                state,
+                at,
+                &StartMoves {
+                    moves: vec![requested.clone()],
+                },
+            ));
+        }
+    }
+    Ok(Applied::default())
+}
+
+fn put(state: &mut ClusterState, at: At, requested: &VolumeReplication) {
+    let known = state
+        .volume_replications
+        .get(&requested.id)
+        .map(|known| VolumeReplication::clone(known));
+    let new = || VolumeReplication {
+        id: requested.id.clone(),
+        volumes: requested.volumes.clone(),
+        from: requested.from.clone(),
+        to: requested.to.clone(),
+        created_at: at.now,
+        ..VolumeReplication::default()
+    };
+    // A move may have removed the copy after the leader had looked.
+    let has_left = |name: &String| {
+        local::record(state, &requested.from, name).is_none()
+            && local::named(state, name).any(|record| record.left.contains(&requested.from))
+    };
+    if known.is_none() {
+        if requested.volumes.iter().any(has_left) {
+            return;
+        }
+        ensure(state, at, &requested.from, &requested.volumes);
+    }
+    let replication = VolumeReplication {
+        every: requested.every,
+        max_pause: requested.max_pause,
+        expires_at: requested.expires_at,
+        is_forbidden: requested.is_forbidden,
+        ..known.unwrap_or_else(new)
+    };
+    state
+        .volume_replications
+        .insert(requested.id.clone(), Arc::new(replication));
+}
+
+fn put_lease(state: &mut ClusterState, at: At, requested: &VolumeLease) {
+    let known = state.volume_leases.get(&requested.terms.id);
+    let is_next = known.map_or(requested.terms.epoch == 1, |known| {
+        !known.is_lost && known.terms.epoch + 1 == requested.terms.epoch
+    });
+    let is_taken =
+        |lease: &VolumeLease| failover::under_way(state, &lease.node_id, &lease.terms.volumes).is_some();
+    if is_next && !is_taken(requested) && !known.is_some_and(|known| is_taken(known)) {
+        let lease = VolumeLease {
+            since: at.now,
+            is_armed: false,
+            votes: Vec::new(),
+            is_lost: false,
+            last_contact_at: 0,
+            ..requested.clone()
+        };
+        state
+            .volume_leases
+            .insert(requested.terms.id.clone(), Arc::new(lease));
+    }
+}
+
+pub fn report(state: &mut ClusterState, at: At, c: &ReportReplication) -> Answer {
+    let Some(replication) = state.volume_replications.get_mut(&c.id).map(Arc::make_mut) else {
+        return Ok(Applied::default());
+    };
+    if replication.from == c.node_id {
+        replication.source = c.status.clone();
+    } else if replication.to == c.node_id && c.status.port.is_none() {
+        // The standby node has not looked at its copy yet.
+        replication.standby.error.clone_from(&c.status.error);
+    } else if replication.to == c.node_id {
+        // A copy from the future would never count as old, and would displace all other copies.
+        let newest = c.status.at.clamp(0, at.now.max(0));
+        if replication.is_complete() && newest > replication.standby.at {
+            replication.real_interval = newest - replication.standby.at;
+        }
+        replication.standby = ReplicationStatus {
+            at: newest,
+            ..c.status.clone()
+        };
+        note_recovery_points(replication);
+    }
+    Ok(Applied::default())
+}
+
+fn note_recovery_points(replication: &mut VolumeReplication) {
+    let (oldest, newest, is_complete) = (
+        replication.standby.oldest_at,
+        replication.standby.changed_at,
+        replication.is_complete(),
+    );
+    replication
+        .recovery_points
+        .retain(|at| oldest < *at && *at < newest);
+    replication.recovery_points.insert(0, oldest.min(newest));
+    replication.recovery_points.push(newest);
+    replication.recovery_points.dedup();
+    replication.recovery_points.retain(|_| is_complete);
+    if replication.recovery_points.len() > MAX_RECOVERY_POINTS {
+        // The recovery point with the closest neighbours is missed least.
+        let gaps = replication
+            .recovery_points
+            .windows(3)
+            .map(|three| three[2].saturating_sub(three[0]));
+        let closest = gaps.enumerate().min_by_key(|(_, gap)| *gap);
+        replication
+            .recovery_points
+            .remove(closest.map_or(0, |(before, _)| before + 1));
+    }
+}
+
+/// A report for another epoch changes nothing.
+pub fn report_lease(state: &mut ClusterState, at: At, c: &ReportLease) -> Answer {
+    if c.is_expiring {
+        // Without the lease, no copy takes over, and the node thaws its tasks. The leader then offers a new lease.
+        let may_end = |lease: &Arc<VolumeLease>| {
+            let is_free =
+                !lease.is_lost && failover::under_way(state, &lease.node_id, &lease.terms.volumes).is_none();
+            is_free && (&lease.node_id, lease.terms.epoch) == (&c.node_id, c.epoch)
+        };
+        if state.volume_leases.get(&c.id).is_some_and(may_end) {
+            state.volume_leases.remove(&c.id);
+        }
+        return Ok(Applied::default());
+    }
+    let lease = state
+        .volume_leases
+        .get_mut(&c.id)
+        .filter(|lease| lease.terms.epoch == c.epoch);
+    if let Some(lease) = lease.map(Arc::make_mut) {
+        if lease.node_id == c.node_id {
+            lease.is_armed = true;
+        } else if lease.witnesses.contains(&c.node_id) && !lease.votes.contains(&c.node_id) {
+            lease.votes.push(c.node_id.clone());
+            lease.last_contact_at = lease.last_contact_at.max(at.now.saturating_sub(c.silence));
+        }
+    }
+    Ok(Applied::default())
+}
+
+/// Ends all leases that are not lost. A manager that goes on from old data may have old epochs and votes. The leader then makes new leases.
+pub fn abandon(state: &mut ClusterState) {
+    state.volume_leases.retain(|_, lease| lease.is_lost);
+}

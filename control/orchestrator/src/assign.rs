@@ -1,0 +1,435 @@
+//! Selects what each node is told: the node's own tasks with their networks and secrets, the list of nodes, and all published ports.
+//! `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
+//!
+//! Nodes are told nothing else about the state.
+//!
+//! [`assign`] defines the items of one node, and reads the whole state for that. The leader serves thousands of nodes, so it uses a
+//! [`catalog::Catalog`], which must arrive at the same items. A new kind of item belongs into `common_items` or `volume_items`, which
+//! both ways share.
+
+pub mod catalog;
+mod names;
+mod peers;
+mod stale;
+pub mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::state::*;
+use crate::network::allow::Limits;
+use crate::network::encryption::{self, Partners};
+use crate::network::ports::fill_dynamic;
+use crate::network::{affinity, ingress, ingress_ipv6, sources, zones};
+use crate::volume::local::{self, is_live};
+use crate::volume::{backups, moves, records, replication};
+use crate::{gateway, metrics, payload, rollout, root, trust};
+
+/// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped once every reachable node
+/// has applied its assignments up to the Raft index `withdrawn_at`.
+pub fn is_withdrawn(task: &Task) -> bool {
+    task.withdrawn_at != 0 && !has_ended(task)
+}
+
+/// Builds everything that a node is told. `released` holds the id of a stopping task once no node sends it new connections.
+///
+/// - Every node is told about the swarm, all nodes, all published services with their serving tasks, and all ingress addresses.
+///   A node gets another node's WireGuard keys only if the two share an encrypted network.
+/// - A node is told about the networks of its plain containers and unfinished tasks, including their services and endpoints. The
+///   ingress network has no such entries: it has no DNS names, and the published services already list its tasks.
+/// - A node is told everything about its own tasks, including their secrets and configs. For an ended task, it gets only the id.
+/// - A node that runs a gateway task is told the routes, the certificates, and the answers to ACME challenges.
+/// - If the swarm has DNS zones, every node is told how to answer queries for them.
+/// - The two nodes of a move or a copy of volumes are told their parts in it. So are the node of a lease and its witnesses.
+/// - A node is told the identities of its volumes, and its backups and restores. It gets the secrets of the repository only for these.
+///
+/// The result is empty if the node does not exist.
+pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
+    let mut items = Items::default();
+    let (Some(node), Some(cluster)) = (state.nodes.get(node_id), &state.cluster) else {
+        return items;
+    };
+    let hosted = hosted_networks(state, node_id);
+    items.put(own_swarm(swarm(state, cluster), node));
+    let partners = Partners::of(state, &hosted);
+    for peer in state.nodes.values() {
+        let keys_are_shown = peer.id != node_id && partners.contain(&peer.id);
+        items.put(with_keys(&self::peer(peer), keys_are_shown));
+    }
+    for network in hosted.values() {
+        items.put(network_item(state, network));
+    }
+    let is_hosted = |network_id: &str| hosted.contains_key(network_id);
+    for service in state.services.values() {
+        published(state, service)
+            .into_iter()
+            .for_each(|item| items.put(item));
+        let shown = services(state, service).filter(|item| is_hosted(&item.network_id));
+        shown.for_each(|item| items.put(item));
+    }
+    let of_tasks = state.tasks.values().flat_map(|task| endpoints(state, task));
+    let of_attachments = state.attachments.values().filter_map(|one| endpoint(state, one));
+    let shown = of_tasks
+        .chain(of_attachments)
+        .filter(|item| is_hosted(&item.network_id));
+    shown.for_each(|item| items.put(item));
+    for task in state.tasks.by(By::Node, node_id) {
+        self::task(state, task, released)
+            .into_iter()
+            .for_each(|item| items.put(item));
+        ended(task).into_iter().for_each(|item| items.put(item));
+    }
+    if live_tasks(state, node_id).any(runs_gateway) {
+        items.extend([gateway::items(state)]);
+    }
+    items.extend([
+        common_items(state),
+        needs(state, node_id),
+        volume_items(state, node_id),
+    ]);
+    items
+}
+
+/// Items that are the same for all nodes. The leader builds them once for each state.
+fn common_items(state: &ClusterState) -> Items {
+    let mut items = zones::items(state);
+    ingress_addresses(state)
+        .into_iter()
+        .for_each(|item| items.put(item));
+    items
+}
+
+/// A node's parts in the work on volumes. They may depend on anything in the state, so the leader builds them for each node and each
+/// state. That must take almost no time for a node that has no such work.
+fn volume_items(state: &ClusterState, node_id: &str) -> Items {
+    let mut items = backups::items::items(state, node_id);
+    items.extend([
+        replication::items::items(state, node_id),
+        records::items::items(state, node_id),
+    ]);
+    moves::items(state, node_id)
+        .into_iter()
+        .for_each(|item| items.put(item));
+    items
+}
+
+/// The secrets and configs of the node's tasks, and the node's attachments.
+fn needs(state: &ClusterState, node_id: &str) -> Items {
+    let mut items = Items::default();
+    for task in live_tasks(state, node_id) {
+        payload::items(state, task).for_each(|item| items.put(item));
+    }
+    for attachment in state.attachments.by(By::Node, node_id) {
+        items.put(AttachmentItem {
+            id: attachment.id.clone(),
+            network: attachment.network.clone(),
+            container_id: attachment.container_id.clone(),
+            links: attachment.links.clone(),
+            stopped: attachment.stopped,
+        });
+    }
+    items
+}
+
+fn runs_gateway(task: &Task) -> bool {
+    is_live(task) && task.spec.container.image == gateway::IMAGE
+}
+
+fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+    state.tasks.by(By::LiveOn, node_id).map(|task| &**task)
+}
+
+/// The places of the node's live tasks and plain containers on networks.
+fn attached<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a NetworkAttachment> {
+    let of_tasks = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
+    of_tasks.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
+}
+
+fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {
+    attached(state, node_id)
+        .filter_map(|n| state.networks.get(&n.network_id))
+        .map(|n| (n.id.as_str(), &**n))
+        .collect()
+}
+
+/// What all nodes are told about the swarm. [`own_swarm`] adds the fields that differ between nodes.
+fn swarm(state: &ClusterState, cluster: &Cluster) -> SwarmItem {
+    let managers = state
+        .nodes
+        .values()
+        .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty());
+    SwarmItem {
+        cluster_id: cluster.id.clone(),
+        probe_key: cluster.probe_key.clone(),
+        data_path_port: cluster.data_path_port,
+        ingress_network_id: state.ingress().map(|n| n.id.clone()).unwrap_or_default(),
+        managers: managers.map(|n| n.manager_address.clone()).collect(),
+        trust_digest: root::digest(&root::trusted(cluster)),
+        mesh_encrypted: encryption::is_mesh_encrypted(state),
+        manager_ids: trust::manager_ids(state),
+        generation: cluster.generation,
+        other_probe_key: cluster
+            .probe_key_change
+            .as_ref()
+            .map_or_else(Vec::new, |change| change.other.clone()),
+        level: state.level(),
+        metrics: metrics::settings(&cluster.spec.labels),
+        allow_public: encryption::allows_public(state),
+        ..SwarmItem::default()
+    }
+}
+
+fn own_swarm(swarm: SwarmItem, node: &Node) -> SwarmItem {
+    SwarmItem {
+        self_node_id: node.id.clone(),
+        self_index: node.index,
+        raft_id: node.raft_id,
+        clock_ahead_s: node.clock_ahead_s,
+        is_drained: node.spec.availability() == Availability::Drain,
+        ..swarm
+    }
+}
+
+fn with_keys(peer: &PeerItem, keys_are_shown: bool) -> PeerItem {
+    let mut peer = peer.clone();
+    if !keys_are_shown {
+        peer.tunnel_keys = Vec::new();
+    }
+    peer
+}
+
+/// Nodes with the same value of this label reach each other at their local addresses.
+const SITE_LABEL: &str = "skep.network.site";
+
+/// Has the node's WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
+fn peer(node: &Node) -> PeerItem {
+    let description = node.description.as_ref();
+    let underlay = if node.data_path_address.is_empty() {
+        &node.address
+    } else {
+        &node.data_path_address
+    };
+    PeerItem {
+        node_id: node.id.clone(),
+        index: node.index,
+        underlay: underlay.clone(),
+        hostname: description.map(|d| d.hostname.clone()).unwrap_or_default(),
+        ready: node.state() != NodeState::Down,
+        mtu: description.map_or(0, |d| d.mtu),
+        tunnel_keys: description.map(|d| d.tunnel_keys.clone()).unwrap_or_default(),
+        client_addresses: zones::client_addresses(&node.spec.labels),
+        local_address: description.and_then(|d| d.local_address.parse().ok()),
+        site: node.spec.labels.get(SITE_LABEL).cloned(),
+    }
+}
+
+/// Whether the task is starting. Such a task is not yet behind a VIP. Other nodes must still know its address, or they would
+/// drop its first packets as forged.
+fn starts(state: &ClusterState, task: &Task) -> bool {
+    let on_its_way = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
+    on_its_way && is_wanted(task) && state.may_run(&task.node_id)
+}
+
+/// `None` if the service publishes no port through the routing mesh.
+fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
+    if !uses_ingress(&service.ports) {
+        return None;
+    }
+    let ingress = state.ingress()?;
+    let has_ipv6 = ingress_ipv6::is_enabled(state, service);
+    let ports = service
+        .ports
+        .iter()
+        .filter(|p| p.publish_mode() == PublishMode::Ingress);
+    let tasks = state.tasks.by(By::Service, &service.id).filter_map(|task| {
+        let attachment = task.networks.iter().find(|n| n.network_id == ingress.id)?;
+        let draining = in_tables(state, task).filter(|_| !attachment.addresses.is_empty())?;
+        Some(PublishedTask {
+            task_id: task.id.clone(),
+            addresses: match has_ipv6 {
+                true => ingress_ipv6::dual_stack(&attachment.addresses),
+                false => attachment.addresses.clone(),
+            },
+            node_index: node_index(state, &task.node_id),
+            draining,
+        })
+    });
+    Some(PublishedItem {
+        service_id: service.id.clone(),
+        ports: ports.cloned().collect(),
+        rows: service.rows,
+        tasks: tasks.collect(),
+        service_name: service.spec.name.clone(),
+        ingress_vni: ingress.vni,
+        mode: ingress::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
+        ingress_address: ingress::scope_of(service).map(Address::from),
+        has_ipv6,
+        allowed: Limits::read(state).of(&service.spec.labels),
+        by_client: affinity::is_by_client(&service.spec),
+    })
+}
+
+fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
+    if state.ingress_addresses.is_empty() {
+        return Vec::new();
+    }
+    let asked: BTreeSet<_> = state
+        .services
+        .values()
+        .filter_map(|s| ingress::scope_of(s))
+        .collect();
+    let reports: BTreeMap<u32, &ProviderReport> = state
+        .nodes
+        .values()
+        .filter_map(|node| Some((node.index, node.description.as_ref()?.provider.as_ref()?)))
+        .collect();
+    let item = |address: &IngressAddress| {
+        let provider = address.owners.iter().filter_map(|owner| {
+            let status = match reports.get(owner)?.addresses.get(&address.index) {
+                // A node's text is not trusted to be short.
+                Some(status) => ProviderStatus::new(status.state(), &status.detail),
+                None => ProviderStatus::default(),
+            };
+            Some((*owner, status))
+        });
+        let own: Address = address.spec.address.parse().ok()?;
+        Some(IngressAddressItem {
+            id: address.id.clone(),
+            index: address.index,
+            address: own,
+            interface: address.spec.interface.clone(),
+            epoch: address.epoch,
+            owners: address.owners.clone(),
+            observers: address.observers.clone(),
+            dedicated: asked.contains(&own.ip()),
+            provider: provider.collect(),
+        })
+    };
+    state.ingress_addresses.values().filter_map(|a| item(a)).collect()
+}
+
+fn node_index(state: &ClusterState, node_id: &str) -> u32 {
+    state.nodes.get(node_id).map_or(0, |n| n.index)
+}
+
+pub fn network_item(state: &ClusterState, network: &Network) -> NetworkItem {
+    NetworkItem::new(network, encryption::is_encrypted(state, network))
+}
+
+/// One item for each overlay network of the service.
+fn services<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = ServiceItem> {
+    let is_overlay = |id: &str| state.networks.get(id).is_some_and(|n| !n.spec.is_node_local());
+    let asked = networks_of(&service.spec).iter();
+    asked.filter(move |asked| is_overlay(&asked.target)).map(|asked| {
+        let vips = service.vips.iter().filter(|v| v.network_id == asked.target);
+        ServiceItem {
+            service_id: service.id.clone(),
+            network_id: asked.target.clone(),
+            name: service.spec.name.clone(),
+            vips: vips.map(|v| v.address).collect(),
+            aliases: asked.aliases.clone(),
+        }
+    })
+}
+
+fn is_endpoint(state: &ClusterState, on: &NetworkAttachment) -> bool {
+    !on.addresses.is_empty()
+        && state
+            .networks
+            .get(&on.network_id)
+            .is_some_and(|n| !n.spec.ingress)
+}
+
+/// One item for each network on which other nodes must know the task.
+fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
+    let Some(draining) = in_tables(state, task).or_else(|| starts(state, task).then_some(true)) else {
+        return Vec::new();
+    };
+    let names = names::of_task(state, task);
+    let item = |network: &NetworkAttachment| EndpointItem {
+        id: task.id.clone(),
+        network_id: network.network_id.clone(),
+        service_id: task.service_id.clone(),
+        sources: sources::of_task(state, task),
+        addresses: network.addresses.clone(),
+        node_index: node_index(state, &task.node_id),
+        names: names.clone(),
+        draining,
+        resolves_early: task.status.resolves_early && starts(state, task),
+    };
+    task.networks
+        .iter()
+        .filter(|on| is_endpoint(state, on))
+        .map(item)
+        .collect()
+}
+
+fn endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointItem> {
+    let network = &attachment.network;
+    let short_id = attachment.container_id.get(..12).map(str::to_string);
+    (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointItem {
+        id: attachment.id.clone(),
+        network_id: network.network_id.clone(),
+        service_id: String::new(),
+        sources: attachment.sources.clone(),
+        addresses: network.addresses.clone(),
+        node_index: node_index(state, &attachment.node_id),
+        names: attachment.names.iter().cloned().chain(short_id).collect(),
+        draining: attachment.stopped,
+        resolves_early: false,
+    })
+}
+
+fn ended(task: &Task) -> Option<EndedItem> {
+    let is_kept = is_assigned(task) && has_ended(task) && task.desired_state < TaskState::Remove as i32;
+    is_kept.then(|| EndedItem {
+        task_id: task.id.clone(),
+    })
+}
+
+/// Describes a task for its node, unless the task has no node or has ended. An unwanted task that never received connections may be
+/// stopped at once (`released`).
+fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskItem> {
+    if !is_live(task) {
+        return None;
+    }
+    let node = state.nodes.get(&task.node_id)?;
+    let service = state.services.get(&task.service_id);
+    let has_host_port = task.ports.iter().any(|p| p.publish_mode() == PublishMode::Host);
+    // If the service was removed, use the copy of the service's labels that the task stores.
+    let labels = service.map_or(&task.service.labels, |s| &s.spec.labels);
+    let mut ports = task.ports.clone();
+    fill_dynamic(
+        &mut ports,
+        task.status.ports.iter().map(|port| port.published_port),
+    );
+    Some(TaskItem {
+        id: task.id.clone(),
+        service_id: task.service_id.clone(),
+        service: task.service.clone(),
+        slot: task.slot,
+        spec: task.spec.clone(),
+        desired_state: task.desired_state,
+        networks: task.networks.clone(),
+        ports,
+        observed_state: observed(task),
+        released: !is_wanted(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
+        drain: service.map_or(0, |s| match local::is_stopped_by_move(state, task) {
+            true => rollout::drain_for_move(&s.spec),
+            false => rollout::drain(&s.spec),
+        }),
+        runs_when_listening: service.is_some_and(|s| rollout::runs_when_listening(&s.spec)),
+        generic: task.generic.clone(),
+        default_log_driver: task.default_log_driver.clone(),
+        allowed: match has_host_port {
+            true => Limits::read(state).of(labels),
+            false => Vec::new(),
+        },
+        node_hostname: node
+            .description
+            .as_ref()
+            .map(|d| d.hostname.clone())
+            .unwrap_or_default(),
+    })
+}

@@ -1,0 +1,419 @@
+//! Keeps the items of all nodes, and builds anew only those whose objects have changed. Each item is encoded once for all its nodes.
+//! So a change costs the leader time for the changed objects and for the nodes that are told of them.
+//!
+//! `stale.rs` says which objects an item depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::peers::{Peer, Peers};
+use super::stale::Stale;
+use super::view::{NetworkPart, NodePart, View};
+use crate::shared_map::SharedMap;
+use crate::state::*;
+use crate::volume::local::is_live;
+use crate::{assign, gateway, payload};
+
+#[derive(Default)]
+pub struct Catalog {
+    state: ClusterState,
+    /// Rises with every update. A view is current if nothing of its node has changed in a later edition.
+    edition: u64,
+    /// The last edition that changed something for all nodes.
+    changed_in: u64,
+    released: BTreeSet<String>,
+    /// The Raft index of each withdrawal, by task id.
+    withdrawn: BTreeMap<String, u64>,
+    swarm: SwarmItem,
+    peers: Peers,
+    /// The peers in the first state. The previous leader has probably told these to the nodes.
+    first_peers: Option<Peers>,
+    published: Records<EncodedItem>,
+    common: Arc<Items>,
+    /// Is empty while no node runs the gateway.
+    gateway: Arc<Items>,
+    networks: Records<NetworkPart>,
+    hosts: SharedMap<String, Host>,
+}
+
+/// What the catalog knows about one node.
+#[derive(Clone, Default)]
+struct Host {
+    /// The last edition that changed something for this node.
+    changed_in: u64,
+    part: NodePart,
+    /// The number of the node's live tasks and attachments on each network, by the network's id.
+    networks: BTreeMap<String, usize>,
+    runs_gateway: bool,
+}
+
+/// What an update has changed so far.
+#[derive(Default)]
+struct Touched {
+    everybody: bool,
+    /// The nodes that host these networks must be told.
+    networks: BTreeSet<String>,
+    /// These nodes may have other networks, secrets, configs or attachments now.
+    hosts: BTreeSet<String>,
+    /// The published items of these services are stale.
+    services: BTreeSet<String>,
+}
+
+/// Stores or removes an item. Returns whether anything has changed.
+fn set<T: PartialEq>(items: &mut Records<T>, id: &str, item: Option<T>) -> bool {
+    if items.get(id).map(Arc::as_ref) == item.as_ref() {
+        return false;
+    }
+    match item {
+        Some(item) => items.insert(id.to_string(), Arc::new(item)),
+        None => items.remove(id),
+    };
+    true
+}
+
+/// Returns whether anything has changed.
+fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
+    let differs = **shared != items;
+    if differs {
+        *shared = Arc::new(items);
+    }
+    differs
+}
+
+/// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes only change the status.
+fn needs_the_same(old: &Task, new: &Task) -> bool {
+    (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
+        && old.spec == new.spec
+}
+
+fn peer(node: &Node) -> Peer {
+    let item = assign::peer(node);
+    Peer {
+        without_keys: EncodedItem::of(assign::with_keys(&item, false)),
+        with_keys: EncodedItem::of(item),
+    }
+}
+
+impl Catalog {
+    /// Brings all items up to this state.
+    pub fn follow(&mut self, state: &ClusterState) {
+        let old = std::mem::replace(&mut self.state, state.clone());
+        self.update(&old, state, &Stale::between(&old, state));
+        self.first_peers.get_or_insert_with(|| self.peers.clone());
+        let has_gateway = self.hosts.values().any(|host| host.runs_gateway);
+        let gateway = if has_gateway {
+            gateway::items(state)
+        } else {
+            Items::default()
+        };
+        if replace(&mut self.gateway, gateway) | replace(&mut self.common, assign::common_items(state)) {
+            self.changed_in = self.edition;
+        }
+    }
+
+    /// Sets the ids of the stopping tasks to which no node sends new connections.
+    pub fn release(&mut self, released: &BTreeSet<String>) {
+        let (state, before) = (
+            self.state.clone(),
+            std::mem::replace(&mut self.released, released.clone()),
+        );
+        let tasks = before.symmetric_difference(released).collect();
+        self.update(
+            &state,
+            &state,
+            &Stale {
+                tasks,
+                ..Stale::default()
+            },
+        );
+    }
+
+    /// The tasks that are withdrawn ([`assign::is_withdrawn`]), each with the Raft index of its withdrawal.
+    pub fn withdrawn(&self) -> &BTreeMap<String, u64> {
+        &self.withdrawn
+    }
+
+    /// Whether the node's items are still those in `view`. May return false although they are.
+    pub fn is_current(&self, node_id: &str, view: &View) -> bool {
+        let host = self.hosts.get(node_id);
+        host.is_some_and(|host| view.edition >= self.changed_in.max(host.changed_in))
+            && view.volumes == self.volumes(node_id)
+    }
+
+    /// The node's items, which are those of [`assign::assign`].
+    pub fn view(&self, node_id: &str) -> View {
+        let known = self.state.nodes.get(node_id).zip(self.hosts.get(node_id));
+        let Some((node, host)) = known.filter(|_| self.state.cluster.is_some()) else {
+            return View::default();
+        };
+        View {
+            edition: self.edition,
+            swarm: Some(assign::own_swarm(self.swarm.clone(), node)),
+            peers: self.peers.clone(),
+            published: self.published.clone(),
+            networks: host
+                .networks
+                .keys()
+                .filter_map(|id| self.networks.get(id).cloned())
+                .collect(),
+            own: host.part.clone(),
+            common: self.common.clone(),
+            gateway: host.runs_gateway.then(|| self.gateway.clone()),
+            volumes: self.volumes(node_id),
+        }
+    }
+
+    /// The view of [`Items::kept_peers`] for a node that names this digest. `None` if the catalog does not know these peers.
+    pub fn kept_peers(&self, digest: &[u8]) -> Option<View> {
+        let mut known = [&self.peers].into_iter().chain(&self.first_peers);
+        Some(View {
+            peers: known.find(|peers| peers.digest() == digest)?.clone(),
+            ..View::default()
+        })
+    }
+
+    fn volumes(&self, node_id: &str) -> Option<Arc<Items>> {
+        let items = assign::volume_items(&self.state, node_id);
+        (!items.is_empty()).then(|| Arc::new(items))
+    }
+
+    fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &Stale) {
+        self.edition += 1;
+        let mut touched = Touched::default();
+        touched.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
+        if let Some(cluster) = new.cluster.as_ref().filter(|_| stale.swarm) {
+            let swarm = assign::swarm(new, cluster);
+            touched.everybody |= self.swarm != swarm;
+            self.swarm = swarm;
+        }
+        for id in &stale.peers {
+            touched.everybody |= self.peers.set(id, new.nodes.get(*id).map(|node| peer(node)));
+            touched.hosts.insert(id.to_string());
+        }
+        for id in &stale.networks {
+            self.update_network(new, id, &mut touched);
+        }
+        for id in &stale.services {
+            self.update_service(old, new, id, &mut touched);
+        }
+        for id in &stale.tasks {
+            self.update_task(old, new, id, &mut touched);
+        }
+        for id in &stale.attachments {
+            let versions = old
+                .attachments
+                .get(*id)
+                .into_iter()
+                .chain(new.attachments.get(*id));
+            let endpoint = new
+                .attachments
+                .get(*id)
+                .and_then(|one| assign::endpoint(new, one));
+            self.put_endpoints(
+                id,
+                versions.clone().map(|one| &one.network),
+                endpoint.as_slice(),
+                &mut touched,
+            );
+            touched.hosts.extend(versions.map(|one| one.node_id.clone()));
+        }
+        for id in &touched.services {
+            let item = new
+                .services
+                .get(id)
+                .and_then(|service| assign::published(new, service));
+            touched.everybody |= set(&mut self.published, id, item.map(EncodedItem::of));
+        }
+        for id in &touched.hosts {
+            self.update_host(new, id, &mut touched.networks);
+        }
+        let networks = touched.networks.iter().filter_map(|id| self.networks.get(id));
+        for id in networks.flat_map(|network| network.hosts.keys()) {
+            if let Some(host) = self.hosts.get_mut(id) {
+                host.changed_in = self.edition;
+            }
+        }
+        if touched.everybody {
+            self.changed_in = self.edition;
+        }
+    }
+
+    fn update_network(&mut self, new: &ClusterState, id: &str, touched: &mut Touched) {
+        let Some(network) = new.networks.get(id) else {
+            self.networks.remove(id);
+            return;
+        };
+        let item = assign::network_item(new, network);
+        let mut part = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
+        (part.id, part.is_encrypted) = (id.to_string(), item.encrypted);
+        part.item = EncodedItem::of(item);
+        self.networks.insert(id.to_string(), Arc::new(part));
+        touched.networks.insert(id.to_string());
+    }
+
+    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut Touched) {
+        let items: Vec<ServiceItem> = new
+            .services
+            .get(id)
+            .into_iter()
+            .flat_map(|one| assign::services(new, one))
+            .collect();
+        let versions = old.services.get(id).into_iter().chain(new.services.get(id));
+        for asked in versions.flat_map(|service| networks_of(&service.spec)) {
+            let item = items
+                .iter()
+                .rfind(|item| item.network_id == asked.target)
+                .cloned();
+            if let Some(network) = self.networks.get_mut(&asked.target)
+                && set(
+                    &mut Arc::make_mut(network).services,
+                    id,
+                    item.map(EncodedItem::of),
+                )
+            {
+                touched.networks.insert(asked.target.clone());
+            }
+        }
+        touched.services.insert(id.to_string());
+    }
+
+    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut Touched) {
+        let task = new.tasks.get(id);
+        let before = old.tasks.get(id);
+        let versions = before.into_iter().chain(task);
+        let endpoints = task.map(|task| assign::endpoints(new, task)).unwrap_or_default();
+        self.put_endpoints(
+            id,
+            versions.clone().flat_map(|task| &task.networks),
+            &endpoints,
+            touched,
+        );
+        touched
+            .services
+            .extend(versions.clone().map(|task| task.service_id.clone()));
+        let is_similar = before
+            .zip(task)
+            .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || needs_the_same(old, new));
+        let node_ids: BTreeSet<&String> = versions.map(|task| &task.node_id).collect();
+        for node_id in node_ids.into_iter().filter(|id| new.nodes.contains_key(*id)) {
+            let task = task.filter(|task| task.node_id == *node_id);
+            let item = task.and_then(|task| assign::task(new, task, &self.released));
+            let ended = task.and_then(|task| assign::ended(task));
+            let host = self.hosts.get_or_default(node_id);
+            if set(&mut host.part.tasks, id, item.map(EncodedItem::of))
+                | set(&mut host.part.ended, id, ended.map(EncodedItem::of))
+            {
+                host.changed_in = self.edition;
+            }
+        }
+        if !is_similar {
+            for (task, step) in task
+                .map(|task| (task, 1))
+                .into_iter()
+                .chain(before.map(|task| (task, -1)))
+            {
+                self.count_task(task, step, touched);
+            }
+        }
+        match task.filter(|task| assign::is_withdrawn(task)) {
+            Some(task) => self.withdrawn.insert(id.to_string(), task.withdrawn_at),
+            None => self.withdrawn.remove(id),
+        };
+    }
+
+    /// Replaces the endpoints of a task or attachment by `items`. `networks` holds its old and its new networks.
+    fn put_endpoints<'a>(
+        &mut self,
+        id: &str,
+        networks: impl Iterator<Item = &'a NetworkAttachment>,
+        items: &[EndpointItem],
+        touched: &mut Touched,
+    ) {
+        for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
+            let item = items.iter().rfind(|item| item.network_id == *network_id);
+            let item = item.cloned().map(EncodedItem::of);
+            // A write would copy the network's part, and each of its nodes would then compare that part.
+            let known = self
+                .networks
+                .get(network_id)
+                .and_then(|network| network.endpoints.get(id));
+            if known.map(Arc::as_ref) != item.as_ref()
+                && let Some(network) = self.networks.get_mut(network_id)
+            {
+                set(&mut Arc::make_mut(network).endpoints, id, item);
+                touched.networks.insert(network_id.clone());
+            }
+        }
+    }
+
+    /// Adds a task to the networks of its node (`step` is 1), or removes it (-1). A task that needs more than networks leaves that
+    /// work to [`Catalog::update_host`].
+    fn count_task(&mut self, task: &Task, step: isize, touched: &mut Touched) {
+        let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
+            return;
+        };
+        if assign::runs_gateway(task) || payload::references(&task.spec.container).next().is_some() {
+            touched.hosts.insert(task.node_id.clone());
+        }
+        if touched.hosts.contains(&task.node_id) {
+            return;
+        }
+        for id in task.networks.iter().map(|on| &on.network_id) {
+            let users = host.networks.remove(id).unwrap_or(0).saturating_add_signed(step);
+            host.networks.extend((users > 0).then(|| (id.clone(), users)));
+            set_host(
+                &mut self.networks,
+                id,
+                &task.node_id,
+                users > 0,
+                &mut touched.networks,
+            );
+        }
+    }
+
+    /// Updates what follows from all tasks and attachments of a node together. Adds the networks whose partners change to `networks`.
+    fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
+        let exists = new.nodes.contains_key(id);
+        let mut host = self.hosts.remove(id).unwrap_or_default();
+        let mut hosted = BTreeMap::new();
+        for on in assign::attached(new, id).filter(|_| exists) {
+            *hosted.entry(on.network_id.clone()).or_default() += 1;
+        }
+        for network_id in hosted.keys().chain(host.networks.keys()) {
+            set_host(
+                &mut self.networks,
+                network_id,
+                id,
+                hosted.contains_key(network_id),
+                networks,
+            );
+        }
+        if exists {
+            replace(&mut host.part.needs, assign::needs(new, id));
+            host.networks = hosted;
+            host.runs_gateway = assign::live_tasks(new, id).any(assign::runs_gateway);
+            host.changed_in = self.edition;
+            self.hosts.insert(id.to_string(), host);
+        }
+    }
+}
+
+/// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other WireGuard keys now.
+fn set_host(
+    networks: &mut Records<NetworkPart>,
+    id: &str,
+    node_id: &str,
+    hosts: bool,
+    touched: &mut BTreeSet<String>,
+) {
+    if networks
+        .get(id)
+        .is_some_and(|network| network.hosts.contains_key(node_id) != hosts)
+        && let Some(network) = networks.get_mut(id).map(Arc::make_mut)
+    {
+        set(&mut network.hosts, node_id, hosts.then_some(()));
+        touched.extend(network.is_encrypted.then(|| id.to_string()));
+    }
+}

@@ -1,0 +1,83 @@
+//! Says which objects each item depends on, so that `catalog.rs` builds only the items that a change can affect.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::state::*;
+
+/// The ids of the objects whose items must be built anew.
+#[derive(Default)]
+pub struct Stale<'a> {
+    pub swarm: bool,
+    pub peers: BTreeSet<&'a String>,
+    pub networks: BTreeSet<&'a String>,
+    pub services: BTreeSet<&'a String>,
+    pub tasks: BTreeSet<&'a String>,
+    pub attachments: BTreeSet<&'a String>,
+    /// The nodes whose tasks use a network, a secret or a config that has changed.
+    pub hosts: BTreeSet<&'a String>,
+}
+
+fn changed<'a, T>(old: &'a Records<T>, new: &'a Records<T>) -> BTreeSet<&'a String> {
+    old.changes_to(new).map(|(id, ..)| id).collect()
+}
+
+impl<'a> Stale<'a> {
+    pub fn between(old: &'a ClusterState, new: &'a ClusterState) -> Stale<'a> {
+        let mut stale = Stale {
+            swarm: false,
+            peers: changed(&old.nodes, &new.nodes),
+            networks: changed(&old.networks, &new.networks),
+            services: changed(&old.services, &new.services),
+            tasks: changed(&old.tasks, &new.tasks),
+            attachments: changed(&old.attachments, &new.attachments),
+            hosts: BTreeSet::new(),
+        };
+        let pointers = |state: &ClusterState| {
+            (
+                state.cluster.as_ref().map(Arc::as_ptr),
+                state.ingress().map(Arc::as_ptr),
+            )
+        };
+        let is_everything = pointers(old) != pointers(new);
+        stale.swarm = is_everything || !stale.peers.is_empty();
+        if is_everything {
+            stale.networks.extend(new.networks.keys());
+            stale.services.extend(new.services.keys());
+            stale.tasks.extend(new.tasks.keys());
+        }
+        for id in &stale.networks {
+            stale
+                .services
+                .extend(new.services.by(By::Network, id).map(|service| &service.id));
+        }
+        let moves = old.volume_moves.values().chain(new.volume_moves.values());
+        let moves = moves.filter(|of| old.volume_moves.get(&of.id) != new.volume_moves.get(&of.id));
+        let payloads = changed(&old.secrets, &new.secrets)
+            .into_iter()
+            .chain(changed(&old.configs, &new.configs));
+        let spec = |state: &'a ClusterState, id: &str| state.services.get(id).map(|service| &service.spec);
+        let respecified = stale.services.iter().filter(|id| spec(old, id) != spec(new, id));
+        let keys = stale.peers.iter().map(|id| (By::Node, *id));
+        let keys = keys
+            .chain(stale.networks.iter().map(|id| (By::Network, *id)))
+            .chain(respecified.map(|id| (By::Service, *id)))
+            .chain(payloads.map(|id| (By::Payload, id)))
+            .chain(moves.map(|of| (By::Node, &of.from)));
+        for (by, id) in keys {
+            // The item of an ended task depends only on the task and on its node.
+            let tasks = new
+                .tasks
+                .by(by, id)
+                .filter(|task| by == By::Node || !has_ended(task));
+            stale.tasks.extend(tasks.map(|task| &task.id));
+            if matches!(by, By::Network | By::Payload) {
+                stale.hosts.extend(new.tasks.by(by, id).map(|task| &task.node_id));
+            }
+            stale
+                .attachments
+                .extend(new.attachments.by(by, id).map(|attachment| &attachment.id));
+        }
+        stale
+    }
+}

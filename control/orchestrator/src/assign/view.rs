@@ -1,0 +1,173 @@
+//! What one node is told at one moment. A view shares nearly all its items with the catalog and with the views of other nodes, and two
+//! views are compared without reading the items that they share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::peers::{Peer, Peers};
+use crate::state::Records;
+
+/// What the nodes that host a network are told about that network.
+#[derive(Clone, Default)]
+pub(super) struct NetworkPart {
+    pub id: String,
+    pub is_encrypted: bool,
+    pub item: EncodedItem,
+    /// By the service's id.
+    pub services: Records<EncodedItem>,
+    /// By the id of the task or attachment.
+    pub endpoints: Records<EncodedItem>,
+    /// The ids of the nodes that host the network.
+    pub hosts: Records<()>,
+}
+
+impl NetworkPart {
+    /// The nodes that need each other's WireGuard keys for this network.
+    fn partners(&self) -> Option<&Records<()>> {
+        self.is_encrypted.then_some(&self.hosts)
+    }
+}
+
+/// What only one node is told.
+#[derive(Clone, Default)]
+pub(super) struct NodePart {
+    pub tasks: Records<EncodedItem>,
+    pub ended: Records<EncodedItem>,
+    /// See [`super::needs`].
+    pub needs: Arc<Items>,
+}
+
+/// The default view has no items.
+#[derive(Default)]
+pub struct View {
+    /// The catalog's edition from which this view was made.
+    pub(super) edition: u64,
+    pub(super) swarm: Option<SwarmItem>,
+    pub(super) peers: Peers,
+    pub(super) published: Records<EncodedItem>,
+    /// Ordered by id.
+    pub(super) networks: Vec<Arc<NetworkPart>>,
+    pub(super) own: NodePart,
+    pub(super) common: Arc<Items>,
+    pub(super) gateway: Option<Arc<Items>>,
+    pub(super) volumes: Option<Arc<Items>>,
+}
+
+impl View {
+    /// The changes that turn this view's items into those of `new`, which must be a later view of the same node. The result is only
+    /// for sending, because most of its items are encoded.
+    pub fn changes_to(&self, new: &View) -> ItemChanges {
+        let mut changes = ItemChanges::default();
+        changes.put.swarm = new.swarm.clone().filter(|_| new.swarm != self.swarm);
+        changes.removed.swarm = (self.swarm.is_some() && new.swarm.is_none()).then(SwarmItem::default);
+        let encoded = &mut changes.encoded;
+        add_encoded(encoded, &self.published, &new.published);
+        add_encoded(encoded, &self.own.tasks, &new.own.tasks);
+        add_encoded(encoded, &self.own.ended, &new.own.ended);
+        let mut partners = BTreeSet::new();
+        let (absent, nobody) = (NetworkPart::default(), Records::default());
+        for (old, new) in changed_networks(&self.networks, &new.networks) {
+            encoded.add(old.map(|part| &part.item), new.map(|part| &part.item));
+            let (old, new) = (old.unwrap_or(&absent), new.unwrap_or(&absent));
+            add_encoded(encoded, &old.services, &new.services);
+            add_encoded(encoded, &old.endpoints, &new.endpoints);
+            let (old, new) = (
+                old.partners().unwrap_or(&nobody),
+                new.partners().unwrap_or(&nobody),
+            );
+            partners.extend(old.changes_to(new).map(|(node_id, ..)| node_id));
+        }
+        if self.is_mesh_encrypted() != new.is_mesh_encrypted() {
+            partners.extend(self.peers.keys());
+        }
+        let (shown_before, shown_now) = (self.shown(), new.shown());
+        let changed = self
+            .peers
+            .changes_to(&new.peers)
+            .filter(|(id, ..)| !partners.contains(id));
+        let partners = partners
+            .iter()
+            .map(|id| (*id, self.peers.get(*id), new.peers.get(*id)));
+        for (id, before, now) in changed.chain(partners) {
+            encoded.add(
+                before.map(|peer| shown_before(id, peer)),
+                now.map(|peer| shown_now(id, peer)),
+            );
+        }
+        add(&mut changes, Some(&self.own.needs), Some(&new.own.needs));
+        add(&mut changes, Some(&self.common), Some(&new.common));
+        add(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
+        add(&mut changes, self.volumes.as_ref(), new.volumes.as_ref());
+        changes
+    }
+
+    /// See [`Assignments::peers_digest`].
+    pub fn peers_digest(&self) -> Vec<u8> {
+        self.peers.digest().to_vec()
+    }
+
+    fn is_mesh_encrypted(&self) -> bool {
+        self.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
+    }
+
+    /// Returns a function that gives a peer's item as this view's node gets it.
+    fn shown<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedItem {
+        let partners: Vec<_> = self
+            .networks
+            .iter()
+            .filter_map(|network| network.partners())
+            .collect();
+        move |id, peer| {
+            let is_partner = self.is_mesh_encrypted() || partners.iter().any(|nodes| nodes.contains_key(id));
+            match is_partner && self.swarm.as_ref().is_some_and(|swarm| swarm.self_node_id != id) {
+                true => &peer.with_keys,
+                false => &peer.without_keys,
+            }
+        }
+    }
+}
+
+fn add_encoded(changes: &mut EncodedChanges, old: &Records<EncodedItem>, new: &Records<EncodedItem>) {
+    for (_, old, new) in old.changes_to(new) {
+        changes.add(old.map(Arc::as_ref), new.map(Arc::as_ref));
+    }
+}
+
+/// Adds the changes between two sets of items, unless both are the same set.
+fn add(changes: &mut ItemChanges, old: Option<&Arc<Items>>, new: Option<&Arc<Items>>) {
+    if old.map(Arc::as_ptr) != new.map(Arc::as_ptr) {
+        let none = Items::default();
+        let more = old
+            .map_or(&none, Arc::as_ref)
+            .changes_to(new.map_or(&none, Arc::as_ref));
+        changes.put.extend([more.put]);
+        changes.removed.extend([more.removed]);
+    }
+}
+
+/// The old and the new part of each network that differs. Both lists are ordered by id.
+fn changed_networks<'a>(
+    mut old: &'a [Arc<NetworkPart>],
+    mut new: &'a [Arc<NetworkPart>],
+) -> Vec<(Option<&'a NetworkPart>, Option<&'a NetworkPart>)> {
+    let mut changed = Vec::new();
+    loop {
+        let (takes_old, takes_new) = match (old.first(), new.first()) {
+            (None, None) => return changed,
+            (Some(before), Some(now)) if Arc::ptr_eq(before, now) => {
+                (old, new) = (&old[1..], &new[1..]);
+                continue;
+            }
+            (Some(before), Some(now)) => {
+                let order = before.id.cmp(&now.id);
+                (order.is_le(), order.is_ge())
+            }
+            (before, now) => (before.is_some(), now.is_some()),
+        };
+        let before = takes_old.then(|| old.split_off_first()).flatten();
+        let now = takes_new.then(|| new.split_off_first()).flatten();
+        changed.push((before.map(Arc::as_ref), now.map(Arc::as_ref)));
+    }
+}

@@ -1,0 +1,46 @@
+//! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs` checks
+//! secrets and configs, and `core/check/` checks networks and ingress addresses. `core/size.rs` refuses what is too large.
+//!
+//! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
+//! compute the same state from an old log as the other managers.
+
+mod ingress;
+mod network;
+
+use skep_model::*;
+
+use crate::refusal::invalid;
+use crate::{labels, payload, size, validate};
+
+/// # Errors
+/// The command is invalid. The message tells the user why.
+pub fn change(change: &Change) -> Result<(), Refused> {
+    size::check(change)?;
+    match change {
+        Change::InitCluster(c) => cluster(&c.cluster.spec),
+        Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
+        Change::CreateNode(c) if c.node.id.is_empty() => Err(invalid("node id must be provided")),
+        Change::CreateService(c) => service(&c.spec),
+        Change::ImportService(c) => {
+            let mut specs = c.service.previous_spec.iter().chain([&c.service.spec]);
+            specs.try_for_each(service)
+        }
+        // A rollback needs no check, because the previous spec was already accepted.
+        Change::UpdateService(c) if !c.rollback => service(&c.spec),
+        Change::CreateNetwork(c) => network::spec(&c.spec),
+        Change::CreateIngressAddress(c) => ingress::spec(&c.spec),
+        Change::CreatePayload(c) => payload::check_spec(c.kind(), &c.spec),
+        _ => Ok(()),
+    }
+}
+
+fn cluster(spec: &ClusterSpec) -> Result<(), Refused> {
+    labels::entries(labels::Scope::Swarm, &spec.labels)
+        .try_for_each(labels::Entry::check_value)
+        .map_err(invalid)
+}
+
+fn service(spec: &ServiceSpec) -> Result<(), Refused> {
+    validate::service(spec)?;
+    size::check_service(spec)
+}

@@ -1,0 +1,74 @@
+//! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size, or an ingress network
+//! that is `--attachable`. `core/apply/network.rs` checks for conflicts with other networks.
+//!
+//! Without these checks, a mistake would show only later, when every task on every node fails.
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use crate::apply::network::{asked_vni, has_ipv6};
+use crate::refusal::invalid;
+use crate::{address, validate};
+
+/// The minimum MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), each plus 50 bytes for the outer headers.
+const MIN_MTU: u32 = 68 + 50;
+const MIN_MTU_V6: u32 = 1280 + 50;
+
+pub fn spec(spec: &NetworkSpec) -> Result<(), Refused> {
+    validate::name(&spec.name)?;
+    if spec.ingress && spec.attachable {
+        return Err(invalid("ingress network cannot be attachable"));
+    }
+    if spec.ingress && spec.internal {
+        return Err(invalid(
+            "ingress network cannot be internal: tasks answer clients through it",
+        ));
+    }
+    if spec.is_node_local() {
+        // The Docker Engine on each node checks the other options.
+        return match spec.ingress {
+            true => Err(invalid("Ingress network can only be global scope network")),
+            false => Ok(()),
+        };
+    }
+    options(spec)?;
+    let mut named = spec.subnets().iter().filter(|config| !config.subnet.is_empty());
+    named.try_for_each(|config| subnet(&config.subnet))
+}
+
+fn options(spec: &NetworkSpec) -> Result<(), Refused> {
+    asked_vni(spec)?;
+    let smallest = if has_ipv6(spec) { MIN_MTU_V6 } else { MIN_MTU };
+    match spec.options.get(MTU_OPTION) {
+        Some(text) if !text.parse().is_ok_and(|mtu: u32| mtu == 0 || mtu >= smallest) => {
+            Err(invalid(format!("invalid MTU value: {text}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn subnet(text: &str) -> Result<(), Refused> {
+    let subnet = match text.parse::<IpNet>() {
+        Ok(subnet) => subnet.trunc(),
+        Err(_) => return Err(invalid(format!("invalid subnet {text}: not a CIDR"))),
+    };
+    let sizes = match subnet {
+        IpNet::V4(_) => 8..=29,
+        IpNet::V6(_) => 16..=125,
+    };
+    if !sizes.contains(&subnet.prefix_len()) {
+        return Err(invalid(format!(
+            "invalid subnet {subnet}: its prefix must be /{} to /{}",
+            sizes.start(),
+            sizes.end()
+        )));
+    }
+    if let IpNet::V6(subnet) = subnet
+        && !address::is_routable(&subnet)
+    {
+        return Err(invalid(format!(
+            "invalid subnet {subnet}: IPv6 networks are of unique local (fc00::/7) or global (2000::/3) addresses"
+        )));
+    }
+    Ok(())
+}

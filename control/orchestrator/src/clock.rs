@@ -1,0 +1,140 @@
+//! Handles nodes whose clocks differ. Decides which clock is wrong and which time the managers use. Also computes the difference that
+//! `docker node inspect` reports ("ahead of most others: set it").
+
+use skep_model::{Nanos, SECOND, Timestamp};
+
+/// A node uses its own clock if that clock differs from the expected time by at most this much.
+const TOLERANCE: Nanos = 5 * SECOND;
+/// The smallest clock difference that is reported, in seconds.
+const WORTH_TELLING: i64 = 60;
+/// The warning about a clock is cleared when the difference falls below this many seconds. The lower threshold prevents flapping.
+const GONE: i64 = 45;
+
+/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The reason is that an expired
+/// certificate does more harm than a certificate that lasts too long.
+pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
+    times.sort_unstable();
+    times.get(times.len() / 2).copied()
+}
+
+/// Returns the node's `own` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all
+/// clocks, plus the time that has passed since then.
+pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
+    if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
+        own
+    } else {
+        expected
+    }
+}
+
+/// Returns how far `own` is ahead of the median of the other clocks. A negative result means that `own` is behind. `clocks` must be
+/// sorted and include `own`. The result is 0 if `own` lies between the two middle values, or if there is no other clock.
+pub fn ahead(clocks: &[i64], own: i64) -> i64 {
+    let place = clocks.partition_point(|clock| *clock < own);
+    let other = |n: usize| clocks.get(n + usize::from(n >= place)).copied();
+    let last = clocks.len().saturating_sub(2);
+    match (other(last / 2), other(last.div_ceil(2))) {
+        (Some(low), Some(high)) => own.saturating_sub(own.clamp(low, high)),
+        _ => 0,
+    }
+}
+
+/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `now` is the measured value,
+/// both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
+pub fn news(recorded: i64, now: i64) -> Option<i64> {
+    let now = if now.abs() < GONE || (recorded == 0 && now.abs() < WORTH_TELLING) {
+        0
+    } else {
+        now
+    };
+    let step = WORTH_TELLING.max(recorded.abs() / 10);
+    let is_news = (now == 0) != (recorded == 0) || now.abs_diff(recorded) >= step.unsigned_abs();
+    is_news.then_some(now)
+}
+
+/// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the difference is 0.
+pub fn text(ahead_s: i64) -> Option<String> {
+    let minutes = (ahead_s.unsigned_abs() + 30) / 60;
+    let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
+        (0, 0, minutes) => format!("{minutes} min"),
+        (0, hours, minutes) => format!("{hours} h {minutes} min"),
+        (days, hours, _) => format!("{days} d {hours} h"),
+    };
+    let side = if ahead_s > 0 { "ahead of" } else { "behind" };
+    (ahead_s != 0).then(|| format!("{amount} {side} most others: set it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn most_clocks_are_believed() {
+        assert_eq!(median(vec![]), None);
+        assert_eq!(median(vec![7]), Some(7));
+        assert_eq!(median(vec![9, 7]), Some(9));
+        assert_eq!(median(vec![1_000, 7, 8]), Some(8));
+        assert_eq!(median(vec![-1_000, 7, 8]), Some(7));
+        let hour = 3600 * SECOND;
+        assert_eq!(settled(hour + SECOND, hour), hour + SECOND);
+        assert_eq!(settled(4 * hour, hour), hour);
+        assert_eq!(settled(i64::MIN, hour), hour);
+    }
+
+    #[test]
+    fn the_one_that_is_wrong_is_named() {
+        assert_eq!(ahead(&[9_000], 9_000), 0);
+        let two = [0, 9_000];
+        assert_eq!((ahead(&two, 9_000), ahead(&two, 0)), (9_000, -9_000));
+        let three = [0, 1, 9_000];
+        assert_eq!(three.map(|own| ahead(&three, own)), [-1, 0, 8_999]);
+        let four = [-90, 0, 0, 9_000];
+        assert_eq!(four.map(|own| ahead(&four, own)), [-90, 0, 0, 9_000]);
+    }
+
+    #[test]
+    fn a_difference_is_told_once() {
+        assert_eq!(news(0, 59), None);
+        assert_eq!(news(0, -60), Some(-60));
+        assert_eq!(news(60, 50), None);
+        assert_eq!(news(60, 44), Some(0));
+        assert_eq!(news(10_800, 10_860), None);
+        assert_eq!(news(10_800, -10_800), Some(-10_800));
+    }
+
+    #[test]
+    fn people_read_days_hours_and_minutes() {
+        assert_eq!(text(0), None);
+        let told = |ahead_s| text(ahead_s).unwrap();
+        assert_eq!(told(89), "1 min ahead of most others: set it");
+        assert_eq!(told(-10_800), "3 h 0 min behind most others: set it");
+        assert_eq!(told(90 * 86_400), "90 d 0 h ahead of most others: set it");
+    }
+
+    proptest! {
+        /// If only a minority of the clocks is wrong, the median stays within the range of the correct clocks.
+        #[test]
+        fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
+            prop_assume!(wrong.len() < right.len());
+            let all: Vec<i64> = right.iter().chain(&wrong).copied().collect();
+            let (low, high) = (right.iter().min().unwrap(), right.iter().max().unwrap());
+            let median = median(all.clone()).unwrap();
+            prop_assert!((low..=high).contains(&&median));
+            if wrong.len() < right.len() - 1 {
+                let mut clocks = all;
+                clocks.sort_unstable();
+                prop_assert!(ahead(&clocks, right[0]).abs() <= 2000);
+            }
+        }
+
+        /// The same difference is reported only once.
+        #[test]
+        fn telling_ends(recorded in -1_000_000i64..1_000_000, now in -1_000_000i64..1_000_000) {
+            if let Some(next) = news(recorded, now) {
+                prop_assert_eq!(news(next, now), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Reads the `skep.cron.*` labels of scheduled services. After `skep cron on`, also reads swarm-cronjob's `swarm.cronjob.*` labels.
+//! Defines the default time zone, start deadline and history length. `cron/schedule.rs` computes when a schedule is due, and
+//! `core/plan/orchestrate/cron.rs` starts the runs.
+
+pub mod schedule;
+#[cfg(test)]
+mod tests;
+
+use skep_model::*;
+
+use crate::labels::{Entry, Scope, duration, entries};
+use crate::state::ClusterState;
+use schedule::Schedule;
+
+pub const SCHEDULE: &str = "skep.cron.schedule";
+/// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.
+pub const TIMEZONE: &str = "skep.cron.timezone";
+const CONCURRENCY: &str = "skep.cron.concurrency";
+const DEADLINE: &str = "skep.cron.deadline";
+const HISTORY: &str = "skep.cron.history";
+/// If the swarm has this label, Skep obeys the swarm-cronjob labels of services.
+pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
+
+/// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an outage at night.
+const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
+const DEFAULT_HISTORY: u32 = 20;
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub schedule: Schedule,
+    pub concurrency: Concurrency,
+    /// The maximum delay between the scheduled time and the start of a run.
+    pub deadline: Nanos,
+    pub history: u32,
+}
+
+/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply` reads no other cron label.
+pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
+    let text = |name: &str| labels.get(name).map(String::as_str);
+    let zone = swarm.get(TIMEZONE).map_or("", String::as_str);
+    if let Some(schedule) = text(SCHEDULE) {
+        return Some([schedule, text(TIMEZONE).unwrap_or(zone)]);
+    }
+    let is_on = text("swarm.cronjob.enable").is_some_and(is_true) && swarm.contains_key(ADOPTS);
+    let schedule = text("swarm.cronjob.schedule").filter(|_| is_on)?;
+    Some([schedule, zone])
+}
+
+/// Accepts the same words as Go's `strconv.ParseBool`.
+fn is_true(text: &str) -> bool {
+    ["1", "t", "T", "TRUE", "true", "True"].contains(&text)
+}
+
+pub fn swarm_labels(state: &ClusterState) -> Labels {
+    let cluster = state.cluster.as_ref();
+    cluster
+        .map(|cluster| cluster.spec.labels.clone())
+        .unwrap_or_default()
+}
+
+/// Parses the cron labels of a scheduled service.
+///
+/// # Errors
+/// A label is invalid. The message names the label and the reason.
+pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
+    let [text, zone] = asked(swarm, labels).ok_or("it has no schedule")?;
+    let is_own = labels.contains_key(SCHEDULE);
+    let name = if is_own {
+        SCHEDULE
+    } else {
+        "swarm.cronjob.schedule"
+    };
+    let schedule = Schedule::parse(text, zone).map_err(|error| format!("label {name}={text}: {error}"))?;
+    if !is_own {
+        // Without `skip-running`, swarm-cronjob starts a run by updating the service. That update stops the tasks of the previous run.
+        let skips = labels.get("swarm.cronjob.skip-running");
+        let concurrency = match skips.is_some_and(|text| is_true(text)) {
+            true => Concurrency::Forbid,
+            false => Concurrency::Replace,
+        };
+        return Ok(Settings {
+            schedule,
+            concurrency,
+            deadline: DEFAULT_DEADLINE,
+            history: DEFAULT_HISTORY,
+        });
+    }
+    let options = entries(Scope::Service, labels);
+    options
+        .filter(|entry| [CONCURRENCY, DEADLINE, HISTORY].contains(&entry.key))
+        .try_for_each(Entry::check_value)?;
+    let concurrency = labels.get(CONCURRENCY).and_then(|text| Concurrency::parse(text));
+    let history = labels.get(HISTORY).and_then(|text| text.parse().ok());
+    Ok(Settings {
+        schedule,
+        concurrency: concurrency.unwrap_or(Concurrency::Forbid),
+        deadline: duration(labels, DEADLINE).unwrap_or(DEFAULT_DEADLINE),
+        history: history.unwrap_or(DEFAULT_HISTORY),
+    })
+}
+
+/// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on each node.
+pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
+    let same = |count: u64| ReplicatedJob {
+        max_concurrent: count,
+        total_completions: count,
+    };
+    let replicas = match &spec.mode {
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_)) => return None,
+        Some(ServiceMode::ReplicatedJob(job)) => return Some(job.clone()),
+        Some(ServiceMode::Replicated(mode)) => mode.replicas,
+        None => None,
+    };
+    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
+    let labelled = spec.labels.get("swarm.cronjob.replicas");
+    let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE));
+    let count = labelled.map_or(replicas, |text| text.parse().ok());
+    Some(same(count.unwrap_or(1).max(1)))
+}
+
+/// Warnings for cron labels that have no effect because the service has no schedule.
+pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    let is_alone = !spec.labels.contains_key(SCHEDULE);
+    let labels = spec.labels.keys();
+    let labels = labels.filter(move |key| is_alone && key.starts_with("skep.cron."));
+    labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
+}
+
+/// Whether the service runs the swarm-cronjob image and is not scaled to zero.
+pub fn is_swarm_cronjob(spec: &ServiceSpec) -> bool {
+    let image = spec.task.container.image.split('@').next().unwrap_or_default();
+    let name = image.rsplit('/').next().unwrap_or_default();
+    let is_off = matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas == Some(0));
+    name.split(':').next() == Some("swarm-cronjob") && !is_off
+}

@@ -1,0 +1,148 @@
+//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Also handles
+//! daylight saving time, which skips or repeats some times of day.
+//!
+//! When clocks go forward and skip a job's time, the job runs right after the change. When clocks go back and repeat a job's time, the
+//! job runs once. Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
+
+use std::sync::LazyLock;
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::ZonedDateTime;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use skep_model::*;
+
+use crate::duration;
+
+/// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar repeats itself.
+const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;
+
+/// The time zones that are built into this program. The node's own database is not used, because all managers must agree.
+static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
+
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    times: Times,
+    zone: TimeZone,
+}
+
+#[derive(Clone, Debug)]
+enum Times {
+    Fields(Box<Cron>),
+    Every(Nanos),
+}
+
+/// The scheduled times that are due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Due {
+    pub newest: Timestamp,
+    /// The first and last due time before `newest`, or `None` if only `newest` is due.
+    pub earlier: Option<(Timestamp, Timestamp)>,
+}
+
+impl Schedule {
+    /// Parses a schedule. `zone` is the default time zone, which applies if the text names no zone.
+    ///
+    /// # Errors
+    /// The schedule or time zone is invalid. Callers print the message after the schedule's text.
+    pub fn parse(text: &str, zone: &str) -> Result<Schedule, String> {
+        let text = text.trim();
+        let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
+        let (zone, text) = match prefixed.map(|rest| rest.split_once(' ')) {
+            Some(Some((zone, rest))) => (zone, rest.trim()),
+            Some(None) => return Err("it names a time zone and no time".to_string()),
+            None => (zone, text),
+        };
+        let schedule = Schedule {
+            times: times(text)?,
+            zone: find_zone(zone)?,
+        };
+        if schedule.next(SOME_TIME, SOME_TIME).is_none() {
+            return Err("there is no such day".to_string());
+        }
+        Ok(schedule)
+    }
+
+    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the last handled time.
+    pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
+        match &self.times {
+            Times::Every(period) => {
+                let from = decided - decided.rem_euclid(SECOND);
+                let periods = (after - from).div_euclid(*period) + 1;
+                periods.max(1).checked_mul(*period)?.checked_add(from)
+            }
+            Times::Fields(cron) => {
+                let next = cron.find_next_occurrence(&self.local(after)?, false).ok()?;
+                Timestamp::try_from(next.timestamp().as_nanosecond()).ok()
+            }
+        }
+    }
+
+    /// Returns the scheduled times that are later than `decided` and not later than `now`.
+    pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<Due> {
+        let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
+        let newest = self.newest(decided, now);
+        let earlier = (first < newest).then(|| (first, self.newest(decided, newest - 1)));
+        Some(Due { newest, earlier })
+    }
+
+    /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time. Uses a binary search,
+    /// because a schedule may have been due millions of times.
+    fn newest(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
+        let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
+        let (mut low, mut high) = (decided, until);
+        while high - low > SECOND {
+            let middle = low + (high - low) / 2;
+            if next(middle).is_some() {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        next(low).unwrap_or(decided)
+    }
+
+    /// Formats a time in the schedule's time zone.
+    pub fn text(&self, at: Timestamp) -> String {
+        let local = self.local(at);
+        local.map_or_else(String::new, |local| {
+            local.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
+        })
+    }
+
+    fn local(&self, at: Timestamp) -> Option<ZonedDateTime> {
+        let at = jiff::Timestamp::from_nanosecond(i128::from(at)).ok()?;
+        Some(at.to_zoned_datetime(self.zone.clone()))
+    }
+}
+
+fn times(text: &str) -> Result<Times, String> {
+    if let Some(period) = text.strip_prefix("@every ") {
+        let period =
+            duration::parse(period.trim()).ok_or("after @every a duration such as 1h30m is expected")?;
+        return match period - period % SECOND {
+            0 => Err("the shortest time between two runs is a second".to_string()),
+            period => Ok(Times::Every(period)),
+        };
+    }
+    let parser = CronParser::builder()
+        .seconds(Seconds::Optional)
+        .year(Year::Disallowed)
+        // Accept `5/15` as "start at 5, in steps of 15", as swarm-cronjob does.
+        .sloppy_ranges(true)
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .build();
+    let cron = parser.parse(text).map_err(|error| error.to_string())?;
+    Ok(Times::Fields(Box::new(cron)))
+}
+
+/// # Errors
+/// No time zone has this name.
+pub fn find_zone(name: &str) -> Result<TimeZone, String> {
+    if name.is_empty() {
+        return Ok(TimeZone::UTC);
+    }
+    ZONES
+        .get(name)
+        .map_err(|_| format!("there is no time zone {name:?}: expected a name such as Europe/Berlin"))
+}

@@ -1,0 +1,258 @@
+//! Implements `skep explain`. The command says why a task waits, failed or was stopped, and what is wrong with a service. It also
+//! suggests remedies. `core/plan/schedule/why.rs` explains why a node cannot take a task. `core/plan/schedule/ask.rs` has the short
+//! reasons that `docker service ps` shows.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use skep_model::*;
+
+use super::state::*;
+use crate::overview::Counted;
+use crate::plan::schedule::why::{Answer, Reason, answers};
+use crate::{constraint, faults};
+
+/// One finding of `skep explain`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Explained {
+    pub text: String,
+    /// A command or advice that fixes the problem. Empty if nothing is wrong.
+    pub remedy: String,
+    /// For each node, the reasons why it cannot take the task. Set only if the task is waiting for a node.
+    pub nodes: Vec<Answer>,
+}
+
+fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
+    Explained {
+        text: text.into(),
+        remedy: remedy.into(),
+        nodes: Vec::new(),
+    }
+}
+
+/// Lists the service's faults (`core/faults.rs`), or a summary if there are no faults. Then lists the problems of the service's tasks.
+/// A problem that several tasks share is reported once.
+pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
+    let counted = Counted::of(state, service);
+    let faults = faults::of_service(state, &counted).into_iter();
+    let mut all: Vec<_> = faults
+        .map(|fault| say(fault.finding.text, fault.finding.remedy))
+        .collect();
+    if all.is_empty() {
+        all.push(say(summary(&counted), ""));
+    }
+    let mut places: BTreeMap<Place, &Task> = BTreeMap::new();
+    for task in counted.tasks {
+        let age = |task: &Task| (is_wanted(task), task.meta.created_at);
+        let known = places.entry(place_of(task)).or_insert(task);
+        if age(task) > age(known) {
+            *known = task;
+        }
+    }
+    let lacks = |task: &&&Task| !is_completed(task) && task.desired_state < TaskState::Remove as i32;
+    for told in places.values().filter(lacks).filter(|t| !runs(t)) {
+        let told = task(state, told, now);
+        let is_known = |known: &Explained| {
+            (&known.remedy, &known.nodes) == (&told.remedy, &told.nodes)
+                && reason_of(known) == reason_of(&told)
+        };
+        if !all.iter().skip(1).any(is_known) {
+            all.push(told);
+        }
+    }
+    all.extend(left_out(state, service, &places));
+    all
+}
+
+/// The text of a finding without its first word, which is the task's name.
+fn reason_of(told: &Explained) -> &str {
+    told.text.split_once(' ').map_or("", |(_, reason)| reason)
+}
+
+fn runs(task: &Task) -> bool {
+    is_wanted(task) && task.status.state == TaskState::Running as i32 && !task.status.unhealthy
+}
+
+fn summary(counted: &Counted) -> String {
+    let (spec, running) = (&counted.service.spec, counted.status.running_tasks);
+    let name = &spec.name;
+    match mode_of(spec) {
+        _ if counted.service.cron.is_some() => format!(
+            "service {name} runs by its schedule: {running} tasks run now, 'skep cron history {name}' lists all runs"
+        ),
+        "replicated" => format!("service {name} runs {running} of {} tasks", replicas_of(spec)),
+        mode => format!("service {name} ({mode}) runs {running} tasks"),
+    }
+}
+
+/// For a global service, lists the nodes that get no task because they do not meet the service's constraints.
+fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &Task>) -> Option<Explained> {
+    let is_global = matches!(
+        service.spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    );
+    let texts = service.spec.task.placement.as_ref();
+    let texts = texts.map_or(&[][..], |placement| &placement.constraints);
+    let nodes = state.nodes.values().filter(|node| is_global && !node.has_left);
+    let nodes = nodes.filter(|node| !places.contains_key(&Place::Node(&node.id)));
+    let nodes: Vec<Answer> = nodes
+        .filter_map(|node| {
+            let (text, _) = constraint::unmet(texts, node)?;
+            Some(Answer {
+                node: node_name(node).to_string(),
+                reasons: vec![Reason {
+                    text: format!("it does not meet {text}"),
+                    remedy: String::new(),
+                }],
+            })
+        })
+        .collect();
+    (!nodes.is_empty()).then(|| Explained {
+        text: "these nodes are to have no task:".to_string(),
+        remedy: String::new(),
+        nodes,
+    })
+}
+
+/// Names a task for the user: `web.3`, or `web@n2` if the task has no slot.
+fn title(state: &ClusterState, task: &Task) -> String {
+    let name = &task.service.name;
+    match place_of(task) {
+        Place::Slot(slot) => format!("{name}.{slot}"),
+        Place::Node(id) => format!(
+            "{name}@{}",
+            state.nodes.get(id).map_or(id, |node| node_name(node))
+        ),
+    }
+}
+
+pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explained {
+    let title = title(state, task);
+    let node = state.nodes.get(&task.node_id);
+    let host = node.map_or("a node that was removed", |node| node_name(node));
+    let lost = node.is_none_or(|node| node.state() == NodeState::Down);
+    if has_ended(task) || is_evicted(task) {
+        return ended(state, task, &title, host);
+    }
+    if !is_wanted(task) {
+        let place = if task.node_id.is_empty() {
+            String::new()
+        } else {
+            format!(" on {host}")
+        };
+        return say(
+            format!("{title} is being stopped{place}: the service no longer wants it"),
+            "",
+        );
+    }
+    match task.status.state() {
+        TaskState::New => say(
+            format!("{title} has no address: one of its networks is full"),
+            "docker network inspect shows which; make one with a larger --subnet, or remove tasks from it",
+        ),
+        TaskState::Pending => pending(state, task, &title, now),
+        _ if lost => say(
+            format!("{title} is on {host}, which is down"),
+            format!("start {host} again; another task takes its place meanwhile"),
+        ),
+        TaskState::Running if task.status.unhealthy => say(
+            format!("{title} runs on {host}, but its health check fails"),
+            format!("docker service logs {}", task.id),
+        ),
+        TaskState::Running => say(format!("{title} runs on {host}"), ""),
+        _ if task.desired_state == TaskState::Ready as i32 => waiting(task, &title, now),
+        _ => say(
+            format!("{title} is starting on {host}: {}", task.status.message),
+            format!("if that takes long, look at {host}: skep doctor"),
+        ),
+    }
+}
+
+fn pending(state: &ClusterState, task: &Task, title: &str, now: Timestamp) -> Explained {
+    let nodes = answers(state, task, now);
+    let fits = nodes.iter().any(|node| node.reasons.is_empty());
+    Explained {
+        text: match fits {
+            true => format!("{title} is about to get a node"),
+            false => format!("{title} waits for a node, and none can take it:"),
+        },
+        remedy: String::new(),
+        nodes: if fits { Vec::new() } else { nodes },
+    }
+}
+
+/// Explains a task that is ready but may not start yet.
+fn waiting(task: &Task, title: &str, now: Timestamp) -> Explained {
+    let left = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
+    match left {
+        1.. => say(
+            format!(
+                "{title} starts in {left} s: the one before it failed, and the restart delay is not over"
+            ),
+            format!("docker service ps --no-trunc {} shows why", task.service.name),
+        ),
+        _ => say(format!("{title} starts when the task before it has stopped"), ""),
+    }
+}
+
+fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explained {
+    let successors = state.tasks.values().filter(|other| {
+        other.service_id == task.service_id
+            && place_of(other) == place_of(task)
+            && other.meta.created_at > task.meta.created_at
+    });
+    let then = match (successors.count(), is_completed(task)) {
+        (0, true) => "",
+        (0, false) => ", and its service wants no other in its place",
+        _ => ", and another has taken its place",
+    };
+    let err = &task.status.err;
+    let logs = format!("docker service logs {}", task.id);
+    match task.status.state() {
+        TaskState::Complete => say(
+            format!("{title} is complete: it ended with exit code 0 on {host}{then}"),
+            "",
+        ),
+        TaskState::Shutdown => say(format!("{title} was stopped on {host}{then}"), ""),
+        TaskState::Orphaned => say(
+            format!("{title} was given up with {host}, which was away for too long{then}"),
+            "",
+        ),
+        _ => {
+            let code = task
+                .status
+                .container
+                .as_ref()
+                .and_then(|container| container.exit_code);
+            let (meaning, remedy) = meaning(err, code, &task.service.name);
+            let remedy = if remedy.is_empty() { logs } else { remedy };
+            say(format!("{title} failed on {host}: {err}{meaning}{then}"), remedy)
+        }
+    }
+}
+
+/// Returns the usual cause of a task's error, and a remedy.
+fn meaning(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
+    let is = |part: &str| err.to_ascii_lowercase().contains(part);
+    let update = |option: &str| format!("docker service update {option} {service}");
+    match code {
+        _ if is("no such image") || is("not found: manifest") || is("pull access denied") => (
+            " (no node could fetch the image: its name is wrong, or the registry wants a login)",
+            update("--with-registry-auth --image IMAGE"),
+        ),
+        _ if is("no longer meets constraints") => (
+            " (the labels, resources or role of the node have changed)",
+            update("--constraint-rm CONSTRAINT"),
+        ),
+        _ if is("unhealthy") => (" (its health check failed)", String::new()),
+        Some(137) => (
+            " (it was killed, mostly because it needed more memory than its limit)",
+            update("--limit-memory MORE"),
+        ),
+        Some(126 | 127) => (
+            " (its command is not in the image, or is no program)",
+            update("--args COMMAND"),
+        ),
+        _ => ("", String::new()),
+    }
+}

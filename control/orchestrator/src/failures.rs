@@ -1,0 +1,70 @@
+//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node. Defines how many failures
+//! make the scheduler avoid a node, and how long a failure is remembered.
+//!
+//! The counts are not in the Raft log, so a new leader starts without them (swarmkit manager/scheduler/nodeinfo.go).
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::state::{ClusterState, Records};
+
+/// The scheduler remembers a task's failure for this long.
+const WINDOW: Nanos = 5 * 60 * 1_000_000_000;
+/// The scheduler avoids a node after this many tasks of one service have failed there.
+const THRESHOLD: usize = 5;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct FailureMemory {
+    /// The failures are keyed by task id, so that each task counts once.
+    failures: BTreeMap<String, Failure>,
+    /// The tasks of the last state that was observed.
+    seen: Records<Task>,
+}
+
+/// The number of recent task failures, keyed by (service id, spec version) and then by node id.
+pub type ByVersion<'a> = BTreeMap<(&'a str, u64), BTreeMap<&'a str, usize>>;
+
+#[derive(Clone, Debug, PartialEq)]
+struct Failure {
+    node_id: String,
+    service_id: String,
+    spec_version: u64,
+    at: Timestamp,
+}
+
+impl FailureMemory {
+    /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each [`crate::plan::plan`]. Observing
+    /// the same state twice changes nothing.
+    pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
+        let seen = std::mem::replace(&mut self.seen, Records::clone(&state.tasks));
+        for task in seen.changes_to(&state.tasks).filter_map(|(_, _, new)| new) {
+            let status = task.status.state();
+            let failed = status == TaskState::Failed || status == TaskState::Rejected;
+            if failed && !task.node_id.is_empty() && task.withdrawn_at == 0 {
+                self.failures.entry(task.id.clone()).or_insert_with(|| Failure {
+                    node_id: task.node_id.clone(),
+                    service_id: task.service_id.clone(),
+                    spec_version: task.spec_version,
+                    at: task.meta.updated_at.min(now),
+                });
+            }
+        }
+        self.failures.retain(|_, failure| failure.at + WINDOW > now);
+    }
+
+    /// Counts the recent failures on each node. Nodes below the threshold are left out.
+    pub fn by_version(&self, now: Timestamp) -> ByVersion<'_> {
+        let mut counts = ByVersion::new();
+        for failure in self.failures.values().filter(|f| f.at + WINDOW > now) {
+            let of_version = counts
+                .entry((failure.service_id.as_str(), failure.spec_version))
+                .or_default();
+            *of_version.entry(failure.node_id.as_str()).or_default() += 1;
+        }
+        for of_version in counts.values_mut() {
+            of_version.retain(|_, count| *count >= THRESHOLD);
+        }
+        counts
+    }
+}

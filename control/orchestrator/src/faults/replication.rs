@@ -1,0 +1,175 @@
+//! The rules for copies of volumes: a copy is missing or too old, a node with data is down, a lease cannot work, or a fail-over has left
+//! newer data behind.
+
+use skep_model::*;
+
+use crate::duration::age;
+use crate::finding::Finding;
+use crate::state::ClusterState;
+use crate::volume::replication::labels::{self, FAILOVER, NODES};
+use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, trouble};
+use crate::volume::replication::{failover, lease};
+
+/// The trouble of a first copy or of a new lease is reported after this time.
+const GRACE: Nanos = 120 * SECOND;
+/// Data that a fail-over has left behind is reported for this long.
+const REMINDER: Nanos = 7 * 24 * 3600 * SECOND;
+
+/// The findings, each with its object. `now` is in nanoseconds.
+pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
+    let mut found = Vec::new();
+    for group in policy::all(state) {
+        let object = format!(
+            "{}/{}",
+            state.name_of_node(group.node_id),
+            group.volumes.join(",")
+        );
+        let findings = match &group.settings {
+            Ok(settings) if state.may_run(group.node_id) => {
+                vec![
+                    standby_is_old(state, &group, now),
+                    lease_is_missing(state, &group, settings, now),
+                ]
+            }
+            Ok(_) => vec![data_is_away(state, &group, now)],
+            Err(left_out) => vec![label_has_no_effect(state, &group, &left_out.reason)],
+        };
+        found.extend(
+            findings
+                .into_iter()
+                .flatten()
+                .map(|finding| (object.clone(), finding)),
+        );
+    }
+    for (name, of) in failover::left_behind(state).filter(|(_, of)| now - of.meta.updated_at < REMINDER) {
+        let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+        let text = format!(
+            "{from} has kept {name}. That data may have writes that the copy on {to} lacked when it took over"
+        );
+        let remedy =
+            format!("save what you need, then: skep volume rm {name}. To keep it: skep volume forget {name}");
+        found.push((
+            format!("{from}/{name}"),
+            Finding::warning("volume-kept", text, remedy),
+        ));
+    }
+    found
+}
+
+fn subject(state: &ClusterState, group: &ConsistencyGroup) -> String {
+    format!(
+        "{} on {}",
+        group.volumes.join(", "),
+        state.name_of_node(group.node_id)
+    )
+}
+
+fn standby_is_old(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
+    let subject = subject(state, group);
+    let others = || state.ready_nodes().filter(|node| node.id != group.node_id);
+    let text = match group.best_standby(state) {
+        None if others().any(|node| group.allows(state, node)) => return None,
+        None if others().next().is_some() => {
+            format!("{subject} has no copy, because the label {NODES} allows no other ready node")
+        }
+        None => format!("{subject} has no copy, because no other node is ready"),
+        // A first copy may take hours.
+        Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE => {
+            format!("{subject} has no copy yet: {}", trouble(state, replication)?)
+        }
+        Some(replication) if replication.is_complete() && is_too_old(replication, now) => {
+            let reason = trouble(state, replication)
+                .unwrap_or_else(|| "sending the changes takes that long".to_string());
+            format!(
+                "the copy of {subject} is {} old: {reason}",
+                age(now.saturating_sub(replication.standby.at) / SECOND)
+            )
+        }
+        Some(_) => return None,
+    };
+    Some(Finding::warning(
+        "volume-replication",
+        text,
+        "skep volume replication",
+    ))
+}
+
+fn lease_is_missing(
+    state: &ClusterState,
+    group: &ConsistencyGroup,
+    settings: &Settings,
+    now: Timestamp,
+) -> Option<Finding> {
+    settings.failover?;
+    let standby = group
+        .best_standby(state)
+        .and_then(|replication| state.nodes.get(&replication.to));
+    let (reason, remedy) = match group.lease(state) {
+        None if state.nodes.len() < 3 => (
+            "that takes three nodes".to_string(),
+            "add a node, or fail over by hand",
+        ),
+        Some(lease) if !lease.is_armed && now - lease.since > GRACE => {
+            let names: Vec<&str> = lease.witnesses.iter().map(|id| state.name_of_node(id)).collect();
+            (
+                format!("its witnesses {} do not answer", names.join(", ")),
+                "start them, and open UDP port 7949 between the nodes",
+            )
+        }
+        _ => (
+            group.linked.unschedulable_reason(standby?, &[])?,
+            "let the node with the copy run the service",
+        ),
+    };
+    let text = format!("{} cannot fail over by itself: {reason}", subject(state, group));
+    Some(Finding::warning("volume-lease", text, remedy))
+}
+
+fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &str) -> Option<Finding> {
+    let mut services = group
+        .linked
+        .tasks()
+        .iter()
+        .filter_map(|task| state.services.get(&task.service_id));
+    services.find(|service| labels::failover(&service.spec).is_some())?;
+    let text = format!(
+        "{} cannot fail over, because it has no copy: {reason}",
+        subject(state, group)
+    );
+    Some(Finding::warning(
+        "volume-lease",
+        text,
+        format!("mend the cause, or remove the label {FAILOVER}"),
+    ))
+}
+
+fn data_is_away(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
+    let replication = *failover::complete_standbys(state, group.node_id, &group.volumes).first()?;
+    if failover::under_way(state, group.node_id, &group.volumes).is_some() {
+        return None;
+    }
+    let (volumes, from, to) = (
+        group.volumes.join(", "),
+        state.name_of_node(group.node_id),
+        state.name_of_node(&replication.to),
+    );
+    let old = age(now.saturating_sub(replication.standby.at) / SECOND);
+    let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {old} old");
+    match (
+        failover::propose(state, group.node_id, &group.volumes),
+        group.lease(state),
+    ) {
+        (Err(reason), _) => text += &format!(", but it cannot take over: {reason}"),
+        (Ok(of), Some(lease)) if lease.is_revoked() && lease::loses_too_much(state, lease, &of) => {
+            text += ". That copy is too old to take over by itself";
+        }
+        (_, Some(lease)) if lease.is_armed => {
+            let wait = age(lease.terms.after / SECOND);
+            text +=
+                &format!(". It takes over by itself when most witnesses have not heard {from} for {wait}");
+        }
+        _ => {}
+    }
+    let remedy = failover::way_out(state, group.node_id);
+    Some(Finding::error("volume-failover", text, remedy))
+}

@@ -1,0 +1,298 @@
+//! Tests the rules that detect faults.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::*;
+use crate::overview::{Count, overview};
+
+fn texts(state: &ClusterState, facts: &Facts) -> Vec<String> {
+    let faults = find(state, facts).into_iter();
+    faults.map(|fault| fault.finding.text).collect()
+}
+
+fn said(state: &ClusterState) -> Vec<String> {
+    texts(state, &Facts::default())
+}
+
+fn service(replicas: u64, update: Option<&str>) -> Service {
+    let mut service = Service {
+        id: "s".to_string(),
+        update_status: update.map(|state| UpdateStatus {
+            state: state.to_string(),
+            ..UpdateStatus::default()
+        }),
+        ..Service::default()
+    };
+    service.spec.name = "web".to_string();
+    service.spec.mode = Some(ServiceMode::Replicated(ReplicatedMode {
+        replicas: Some(replicas),
+    }));
+    service
+}
+
+fn task(id: &str, state: TaskState, error: &str) -> Task {
+    Task {
+        id: id.to_string(),
+        service_id: "s".to_string(),
+        desired_state: TaskState::Running as i32,
+        status: TaskStatus {
+            state: state as i32,
+            err: error.to_string(),
+            ..TaskStatus::default()
+        },
+        ..Task::default()
+    }
+}
+
+fn with(service: Service, tasks: impl IntoIterator<Item = Task>) -> ClusterState {
+    let mut state = ClusterState::default();
+    state.services.insert("s".to_string(), Arc::new(service));
+    let tasks = tasks.into_iter().map(|task| (task.id.clone(), Arc::new(task)));
+    state.tasks.extend(tasks);
+    state
+}
+
+#[test]
+fn the_last_run_that_failed_is_named() {
+    let run = |state: RunState| Run {
+        state: state as i32,
+        text: "it was full".to_string(),
+        ..Run::default()
+    };
+    let told = |states: &[RunState], schedule: &str| {
+        let mut service = Service::default();
+        let labels = &mut service.spec.labels;
+        labels.insert("skep.cron.schedule".to_string(), schedule.to_string());
+        service.cron = Some(CronStatus {
+            decided: 0,
+            runs: states.iter().map(|state| run(*state)).collect(),
+        });
+        let mut state = ClusterState::default();
+        state.services.insert("s".to_string(), Arc::new(service));
+        said(&state).concat()
+    };
+    let failed = [
+        RunState::Complete,
+        RunState::Failed,
+        RunState::Skipped,
+        RunState::Running,
+    ];
+    assert!(told(&failed, "@daily").ends_with("failed: it was full"));
+    assert_eq!(told(&[RunState::Failed, RunState::Complete], "@daily"), "");
+    assert!(told(&[], "@often").contains("never runs: label skep.cron.schedule=@often"));
+}
+
+#[test]
+fn a_service_says_why_its_tasks_do_not_run() {
+    let state = with(service(1, None), []);
+    assert_eq!(said(&state), ["service web runs 0 of 1 tasks: still starting"]);
+    let state = with(
+        service(1, None),
+        [task("t", TaskState::Rejected, "No such image: x")],
+    );
+    assert_eq!(said(&state), ["service web runs 0 of 1 tasks: No such image: x"]);
+    assert_eq!(
+        overview(&state, &BTreeSet::new()).services,
+        Count { good: 0, all: 1 }
+    );
+}
+
+#[test]
+fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
+    let ended = |condition: RestartCondition, state: TaskState| {
+        let mut service = service(1, None);
+        service
+            .spec
+            .task
+            .restart
+            .get_or_insert_default()
+            .set_condition(condition);
+        let task = Task {
+            desired_state: TaskState::Shutdown as i32,
+            ..task("t", state, "")
+        };
+        let state = with(service, [task]);
+        (
+            said(&state).len(),
+            overview(&state, &BTreeSet::new()).services.good,
+        )
+    };
+    assert_eq!(ended(RestartCondition::None, TaskState::Complete), (0, 1));
+    assert_eq!(ended(RestartCondition::OnFailure, TaskState::Complete), (0, 1));
+    assert_eq!(ended(RestartCondition::None, TaskState::Failed), (1, 0));
+    assert_eq!(ended(RestartCondition::Any, TaskState::Complete), (1, 0));
+}
+
+#[test]
+fn an_update_that_did_not_succeed_is_told_though_all_tasks_run() {
+    let told = |update: Option<&str>, is_by_hand: bool| {
+        let mut service = service(0, update);
+        service.previous_spec = is_by_hand.then(ServiceSpec::default);
+        let failed = Task {
+            desired_state: TaskState::Shutdown as i32,
+            ..task("t", TaskState::Failed, "task: non-zero exit (3)")
+        };
+        said(&with(service, [failed])).concat()
+    };
+    for (update, by_hand, text) in [
+        ("paused", true, "is paused"),
+        ("rollback_paused", false, "failed, and the rollback is paused"),
+        ("rollback_completed", false, "failed and was rolled back"),
+    ] {
+        let text = format!("the update of service web {text}: task: non-zero exit (3)");
+        assert_eq!(told(Some(update), by_hand), text);
+    }
+    assert_eq!(told(Some("rollback_completed"), true), "", "somebody wanted it");
+    assert_eq!(told(Some("completed"), true), "");
+    assert_eq!(told(None, false), "");
+}
+
+#[test]
+fn an_update_that_goes_on_takes_steps() {
+    let step = |update: &str, replaced: usize| {
+        let mut service = service(3, Some(update));
+        service.spec_version = 7;
+        let tasks = (0..3).map(|number| Task {
+            spec_version: if number < replaced { 7 } else { 1 },
+            ..task(&number.to_string(), TaskState::Starting, "")
+        });
+        find(&with(service, tasks), &Facts::default())[0].step
+    };
+    assert_ne!(step("updating", 1), step("updating", 2));
+    assert_eq!(step("completed", 1), step("completed", 2));
+}
+
+fn node(number: u64, state: NodeState) -> Node {
+    Node {
+        id: format!("id{number}"),
+        raft_id: number,
+        manager_address: format!("192.0.2.{number}:2377"),
+        state: state as i32,
+        description: Some(NodeDescription {
+            hostname: format!("n{number}"),
+            ..NodeDescription::default()
+        }),
+        ..Node::default()
+    }
+}
+
+fn of_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
+    let nodes = nodes.into_iter().map(|node| (node.id.clone(), Arc::new(node)));
+    ClusterState {
+        nodes: nodes.collect(),
+        ..ClusterState::default()
+    }
+}
+
+fn answering(count: u64) -> Facts {
+    Facts {
+        answering: (1..=count).collect(),
+        ..Facts::default()
+    }
+}
+
+/// Builds a swarm of `count` managers. The first `living` managers are ready, and the others are down.
+fn managed(count: u64, living: u64) -> ClusterState {
+    of_nodes((1..=count).map(|number| match number <= living {
+        true => node(number, NodeState::Ready),
+        false => node(number, NodeState::Down),
+    }))
+}
+
+#[test]
+fn a_dead_manager_is_named_and_counted() {
+    let (state, facts) = (managed(3, 2), answering(2));
+    assert_eq!(
+        texts(&state, &facts),
+        [
+            "node n3 is down",
+            "2 of 3 managers answer, and changes need 2. Silent: n3"
+        ]
+    );
+    let (seen, two) = (overview(&state, &facts.answering), Count { good: 2, all: 3 });
+    assert_eq!((seen.nodes, seen.managers), (two, two));
+}
+
+#[test]
+fn silent_managers_are_minor_while_one_more_may_fail() {
+    let is_minor = |count, living| {
+        let found = find(&managed(count, living), &answering(living));
+        Some(found.iter().find(|fault| fault.is("managers", ""))?.is_minor)
+    };
+    assert_eq!(is_minor(5, 4), Some(true));
+    assert_eq!((is_minor(5, 3), is_minor(3, 2)), (Some(false), Some(false)));
+    assert_eq!((is_minor(1, 1), is_minor(3, 3)), (None, None));
+}
+
+#[test]
+fn the_message_of_a_node_counts_until_the_node_is_down() {
+    let told = |state, has_left| {
+        let node = Node {
+            message: "its disk is full".to_string(),
+            has_left,
+            ..node(1, state)
+        };
+        texts(&of_nodes([node]), &answering(1)).concat()
+    };
+    assert_eq!(told(NodeState::Unknown, false), "node n1 says: its disk is full");
+    assert_eq!(told(NodeState::Down, false), "node n1 is down");
+    assert_eq!(told(NodeState::Down, true), "");
+}
+
+#[test]
+fn a_disk_that_is_nearly_full_is_named() {
+    let disk = |size: u64, available: u64| DiskMeasure {
+        size: size << 30,
+        available: available << 30,
+    };
+    let told = |docker: DiskMeasure| {
+        let own = [("/var/lib/skep", disk(4, 2)), ("/var/lib/docker", docker)];
+        let own = own.map(|(folder, disk)| (folder.to_string(), disk));
+        let facts = Facts {
+            disks: BTreeMap::from([("id1".to_string(), own.into())]),
+            ..answering(1)
+        };
+        texts(&managed(1, 1), &facts).concat()
+    };
+    assert_eq!(
+        told(disk(1000, 4)),
+        "the disk of /var/lib/docker on node n1 is nearly full: 4.0 of 1000 GB are left"
+    );
+    assert_eq!(told(disk(1000, 6)), "");
+    assert_eq!(told(disk(20, 3)), "", "a small disk");
+    assert!(told(disk(20, 1)).contains("1.0 of 20 GB"));
+}
+
+#[test]
+fn a_level_that_rises_by_itself_is_announced_two_days_before() {
+    let cluster = Cluster {
+        level: 3,
+        next_level_since: DAY * 1_000_000_000,
+        ..Default::default()
+    };
+    let node = Node {
+        newest_level: 4,
+        ..Node::default()
+    };
+    let state = ClusterState {
+        cluster: Some(Arc::new(cluster)),
+        nodes: [("n1".to_string(), Arc::new(node))].into_iter().collect(),
+        ..ClusterState::default()
+    };
+    let at = |state: &ClusterState, now| {
+        texts(
+            state,
+            &Facts {
+                now,
+                ..Facts::default()
+            },
+        )
+        .concat()
+    };
+    assert_eq!(at(&state, 6 * DAY - 1), "");
+    let text = at(&state, 6 * DAY);
+    assert!(text.contains("from 3 to 4 by itself in 48 h"), "{text}");
+    assert_eq!(at(&ClusterState::default(), 6 * DAY), "");
+}

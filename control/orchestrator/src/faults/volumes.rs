@@ -1,0 +1,69 @@
+//! The rules for the data of volumes: tasks wait for a person's choice, or a backup was restored automatically.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::duration::age;
+use crate::finding::Finding;
+use crate::state::{By, ClusterState};
+use crate::volume::records::decision::Reason;
+use crate::volume::records::group::Group;
+use crate::volume::records::{candidates, lookup, placement};
+
+/// An automatic restore is reported for this long, unless a person confirms it.
+const RESTORE_NOTICE: Nanos = 7 * 24 * 3600 * SECOND;
+
+/// The findings, each with its object. `now` is in nanoseconds.
+pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
+    let pending = state
+        .tasks
+        .marked(By::Waiting)
+        .map(|task| Group::of_task(state, task));
+    let doubtful = state.volumes.values().filter(|record| {
+        lookup::newer_replica(record).is_some()
+            || record.state().is_unavailable() && lookup::live_tasks(state, record).next().is_some()
+    });
+    let mut found = BTreeMap::new();
+    for group in pending.chain(doubtful.map(|record| Group::of_volume(state, record))) {
+        if let Some((record, reason)) = placement::failed_precondition(&group) {
+            found.insert(object(record), waits(&group, record, reason, now));
+        }
+    }
+    let restores = state
+        .volumes
+        .values()
+        .filter_map(|record| Some((object(record), restored(state, record, now)?)));
+    found.into_iter().chain(restores).collect()
+}
+
+fn object(record: &VolumeRecord) -> String {
+    format!("{}/{}", record.hostname, record.name)
+}
+
+fn waits(group: &Group, record: &VolumeRecord, reason: Reason, now: Timestamp) -> Finding {
+    let text = candidates::problem(group.state, record, reason);
+    Finding::error(
+        "volume-data",
+        text,
+        candidates::remedy(group, record, reason, Some(now)),
+    )
+}
+
+fn restored(state: &ClusterState, record: &VolumeRecord, now: Timestamp) -> Option<Finding> {
+    let is_recent = record.is_established && now - record.since < RESTORE_NOTICE;
+    let backup = record.restored.as_ref().filter(|_| is_recent)?;
+    let text = format!(
+        "volume {} was restored on {} from backup {}, which was {} old. Later writes are lost",
+        record.name,
+        record.hostname,
+        backup.short_id(),
+        age((record.since - backup.at) / SECOND)
+    );
+    let remedy = format!(
+        "check the data, then confirm it: skep volume choose {} node:{}",
+        candidates::reference(state, record),
+        candidates::node_reference(state, &record.node_id)
+    );
+    Some(Finding::warning("volume-restored", text, remedy))
+}

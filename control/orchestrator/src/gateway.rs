@@ -1,0 +1,262 @@
+//! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers treat the gateway as a
+//! service with the image `skep-own:gateway` and one task on each node. `gateway/hosts.rs` resolves host names in labels.
+//! `gateway/on_host.rs` handles services on the network `host`. The crate `ingress/` interprets everything else in the labels.
+//!
+//! The gateway's tasks join networks while they run, so a new route restarts no task.
+
+pub(super) mod bindings;
+mod hosts;
+mod on_host;
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::state::*;
+use hosts::{Directory, stack_of};
+
+/// The service with this image is the gateway. Nodes build the image themselves.
+pub const IMAGE: &str = "skep-own:gateway";
+/// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. A gateway
+/// without this label is strict, so removing the label exposes no service.
+pub const STRICT: &str = "skep.gateway.strict";
+/// This label marks a secret that holds a gateway certificate and its private key.
+pub const CERTIFICATE: &str = "skep.gateway.certificate";
+/// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
+pub const CHALLENGE: &str = "skep.gateway.challenge";
+/// This label marks a secret that holds the swarm's ACME account. The label's value is the address of the ACME server. The secret
+/// never leaves the managers.
+pub const ACCOUNT: &str = "skep.gateway.account";
+/// This label marks a secret that holds the private key for a pending certificate order. The label's value lists the ordered names.
+pub const ORDER: &str = "skep.gateway.order";
+
+/// These labels choose the network on which the gateway reaches a service. They are in order of precedence. The `traefik.*` names come
+/// from Traefik's pkg/provider/docker/config.go.
+const NETWORK_LABELS: [&str; 3] = [
+    "skep.http.network",
+    "traefik.swarm.network",
+    "traefik.docker.network",
+];
+/// The prefixes of the labels that the gateway reads.
+const READ: [&str; 2] = [OWN, "traefik."];
+const OWN: &str = "skep.http.";
+const SHARED: &str = "skep.http.middlewares.";
+const ROUTERS: &str = "traefik.http.routers.";
+
+pub fn is_gateway(spec: &ServiceSpec) -> bool {
+    spec.task.container.image == IMAGE
+}
+
+pub fn is_gateway_task(task: &Task) -> bool {
+    task.spec.container.image == IMAGE
+}
+
+/// Returns the gateway service, or `None` if the gateway is off.
+pub fn gateway(state: &ClusterState) -> Option<&Service> {
+    state.services.marked(By::Gateway).next().map(|s| &**s)
+}
+
+/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT`]). Also true if the gateway is off.
+pub fn is_strict(state: &ClusterState) -> bool {
+    let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
+    !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
+}
+
+/// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/src/core/labels.rs`.
+pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
+    let has_own = labels.keys().any(|key| begins(key, OWN) && !begins(key, SHARED));
+    has_own
+        || is_enabled(labels).unwrap_or_else(|| !is_strict && labels.keys().any(|key| begins(key, ROUTERS)))
+}
+
+/// Whether routers may use the middlewares that are defined in this service's labels.
+fn lends_middlewares(labels: &Labels, is_strict: bool) -> bool {
+    let has_own = labels.keys().any(|key| begins(key, OWN));
+    has_own || is_enabled(labels).unwrap_or(!is_strict)
+}
+
+fn is_enabled(labels: &Labels) -> Option<bool> {
+    label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
+}
+
+/// Compares the start of a label's key, ignoring case.
+pub(super) fn begins(key: &str, prefix: &str) -> bool {
+    key.get(..prefix.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+}
+
+/// Looks up a label, ignoring the case of its key.
+fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    let found = labels
+        .iter()
+        .find(|(written, _)| written.eq_ignore_ascii_case(key));
+    found.map(|(_, value)| value.trim())
+}
+
+/// Chooses the overlay network on which the gateway reaches a service. A label can name the network, with or without the stack's
+/// prefix. The default is the service's first overlay network.
+pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a Network> {
+    let networks = networks_of(spec).iter();
+    let networks = networks.filter_map(|asked| state.networks.get(&asked.target));
+    let networks: Vec<&Network> = networks
+        .map(|network| &**network)
+        .filter(|network| !network.spec.is_node_local())
+        .collect();
+    let hint = NETWORK_LABELS.iter().find_map(|label| spec.labels.get(*label));
+    let stack = stack_of(spec);
+    let is_meant = |network: &&&Network| {
+        let name = &network.spec.name;
+        hint.is_some_and(|hint| name == hint || *name == format!("{stack}_{hint}"))
+    };
+    networks.iter().find(is_meant).or(networks.first()).copied()
+}
+
+/// The error text for a service that has a route but is on no overlay network.
+pub fn no_network(service: &str) -> String {
+    format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
+}
+
+/// The networks that gateway tasks must join to reach their backends. Backends include authentication services that labels refer to.
+pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
+    let is_strict = is_strict(state);
+    let mut networks = of_routes(state, is_strict);
+    let directory = directory(state, networks.clone());
+    for service in state.services.values() {
+        let spec = &service.spec;
+        let hosts = match is_gateway(spec) {
+            true => directory.of_gateway(spec),
+            false if lends_middlewares(&spec.labels, is_strict) => directory.of_service(service),
+            false => continue,
+        };
+        let theirs = hosts
+            .values()
+            .filter_map(|host| state.networks.get(&host.network_id));
+        networks.extend(theirs.map(|network| network.id.as_str()));
+    }
+    networks
+}
+
+fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
+    let exposed = state.services.values().map(|service| &service.spec);
+    let exposed = exposed.filter(|spec| !is_gateway(spec) && is_exposed(&spec.labels, is_strict));
+    exposed
+        .filter_map(|spec| Some(network_of(state, spec)?.id.as_str()))
+        .collect()
+}
+
+/// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because the gateway's resolver
+/// sees those networks too.
+fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
+    let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
+    networks.extend(
+        tasks
+            .flat_map(|task| &task.networks)
+            .map(|network| network.network_id.as_str()),
+    );
+    Directory::new(state, networks)
+}
+
+/// Whether a service or container other than the gateway uses the network. The gateway stays on a network while anything else
+/// uses it, so open connections survive the removal of a route.
+pub fn is_inhabited(state: &ClusterState, network_id: &str) -> bool {
+    let asks =
+        |spec: &ServiceSpec| !is_gateway(spec) && networks_of(spec).iter().any(|on| on.target == network_id);
+    state
+        .services
+        .by(By::Network, network_id)
+        .any(|service| asks(&service.spec))
+        || state.attachments.by(By::Network, network_id).next().is_some()
+        || state
+            .tasks
+            .by(By::Network, network_id)
+            .any(|task| !is_gateway_task(task))
+}
+
+/// Describes the gateway and every service that has gateway labels. Services without a route are included, so that
+/// `skep gateway on --dry-run` can try other settings.
+pub fn routes(state: &ClusterState) -> Items {
+    let mut items = Items::default();
+    let directory = directory(state, of_routes(state, is_strict(state)));
+    if let Some(gateway) = gateway(state) {
+        items.put(GatewayItem {
+            service_id: gateway.id.clone(),
+            labels: gateway.spec.labels.clone(),
+            hosts: directory.of_gateway(&gateway.spec),
+        });
+    }
+    let mesh_ports = LazyCell::new(|| on_host::mesh_ports(state));
+    for service in state.services.values() {
+        let (spec, labels) = (&service.spec, read(&service.spec.labels));
+        if labels.is_empty() || is_gateway(spec) {
+            continue;
+        }
+        let is_on_host = on_host::is_on_host(state, spec);
+        let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
+        let obstacle = is_on_host.then(|| on_host::obstacle(spec, &mesh_ports));
+        items.put(ExposedItem {
+            service_id: service.id.clone(),
+            name: spec.name.clone(),
+            labels,
+            network_id: network.map(|network| network.id.clone()).unwrap_or_default(),
+            stack: stack_of(spec).to_string(),
+            hosts: directory.of_service(service),
+            bound_middlewares: bound_names(service, RouteNameKind::Middleware),
+            bound_load_balancers: bound_names(service, RouteNameKind::LoadBalancer),
+            on_host: obstacle.map(|obstacle| OnHost {
+                tasks: serving(state, &service.id)
+                    .filter_map(|task| on_host::task(state, task))
+                    .collect(),
+                obstacle: obstacle.unwrap_or_default(),
+            }),
+        });
+    }
+    items
+}
+
+fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
+    let names = service.bound_names.iter().filter(|name| name.kind() == kind);
+    names.map(|name| name.name.clone()).collect()
+}
+
+/// Builds the data for a node that runs a gateway task: routes, certificates, and answers to ACME challenges.
+pub fn items(state: &ClusterState) -> Items {
+    let mut items = routes(state);
+    for secret in state.secrets.values() {
+        if secret.spec.labels.contains_key(CERTIFICATE) {
+            items.put(CertificateItem {
+                id: secret.id.clone(),
+                name: secret.spec.name.clone(),
+                pem: secret.spec.data.clone(),
+            });
+        }
+    }
+    for config in state.configs.values() {
+        if let Some(domain) = config.spec.labels.get(CHALLENGE) {
+            items.put(ChallengeItem {
+                id: config.id.clone(),
+                domain: domain.clone(),
+                authorization: String::from_utf8_lossy(&config.spec.data).into_owned(),
+            });
+        }
+    }
+    items
+}
+
+/// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one, returns that secret's name.
+pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
+    let asked = spec.secrets.iter();
+    let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));
+    let secret = asked.find(|secret| {
+        let labels = &secret.spec.labels;
+        labels.contains_key(ACCOUNT) || labels.contains_key(ORDER)
+    });
+    secret.map(|secret| secret.spec.name.as_str())
+}
+
+/// Selects the labels that the gateway reads, ignoring the case of their keys.
+fn read(labels: &BTreeMap<String, String>) -> Labels {
+    let is_read = |key: &str| READ.iter().any(|prefix| begins(key, prefix));
+    let labels = labels.iter().filter(|(key, _)| is_read(key));
+    labels.map(|(key, value)| (key.clone(), value.clone())).collect()
+}

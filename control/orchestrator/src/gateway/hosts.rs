@@ -1,0 +1,291 @@
+//! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked up on the networks of the
+//! service that has the label. The gateway's own resolver cannot do this, because it knows only names outside of the swarm.
+//!
+//! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and `NAME.NETWORK` also work.
+//! The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with a dot never
+//! matches an alias in another stack, because the name may refer to a host outside of the swarm. A name that `bindings.rs` has
+//! bound never leaves its stack.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::Uri;
+use skep_model::*;
+
+use crate::state::{ClusterState, networks_of};
+
+const STACK: &str = "com.docker.stack.namespace";
+/// Labels with this suffix contain a URL that the gateway sends requests to.
+const ADDRESS: &str = ".forwardauth.address";
+/// The error for an ambiguous name lists at most this many services.
+const SHOWN: usize = 4;
+
+/// The name of the service's stack. Empty if the service is in no stack.
+pub fn stack_of(spec: &ServiceSpec) -> &str {
+    spec.labels.get(STACK).map_or("", String::as_str)
+}
+
+/// The service's `hostname:`, which counts as an alias on all its networks. `None` if it is unset or a template.
+pub(super) fn hostname_of(spec: &ServiceSpec) -> Option<&String> {
+    let hostname = &spec.task.container.hostname;
+    (!hostname.is_empty() && !hostname.contains("{{")).then_some(hostname)
+}
+
+/// An index of the names of all services, aliases and containers on overlay networks.
+pub struct Directory<'a> {
+    state: &'a ClusterState,
+    /// The ids of the networks that the gateway has joined or will join for a route.
+    joined: BTreeSet<&'a str>,
+    /// Maps a lower-case name, and then a network id, to the services and containers with that name. Built when first needed.
+    names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
+    /// All services, keyed by their lower-case name. Built when first needed.
+    services: OnceCell<BTreeMap<String, &'a Service>>,
+}
+
+/// The services and containers that share a name on one network, keyed by stack name. The key is empty for plain containers and for
+/// services without a stack.
+type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
+
+/// A service or plain container that a host name can refer to.
+#[derive(Clone, Copy)]
+struct Bearer<'a> {
+    /// The id of the service, or the id of the plain container's network attachment.
+    id: &'a str,
+    name: &'a str,
+}
+
+/// One way to split a host name: the name itself, and an optional network name that follows after a dot.
+type Reading<'n> = (&'n str, Option<&'n str>);
+
+impl<'a> Directory<'a> {
+    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> Directory<'a> {
+        Directory {
+            state,
+            joined,
+            names: OnceCell::new(),
+            services: OnceCell::new(),
+        }
+    }
+
+    /// Resolves the host names in a service's labels. Omits a name if external DNS must resolve it.
+    pub fn of_service(&self, service: &'a Service) -> BTreeMap<String, HostItem> {
+        let spec = &service.spec;
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let networks = networks_of(spec).iter().map(|network| network.target.as_str());
+            let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
+            let host = self
+                .find(&name, networks.clone(), Some(stack))
+                .or_else(|| self.bound(&name, &networks, service))
+                .or_else(|| self.in_full(&name, &networks, stack))
+                .or_else(|| self.by_alias(&name, networks))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up on all joined networks.
+    pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let host = self
+                .in_full(&name, &[], "")
+                .or_else(|| self.by_alias(&name, self.joined.iter().copied().collect()))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of the labelled service.
+    ///
+    /// The found service may be on any network. In two cases, however, it must be on one of the `own` networks:
+    /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
+    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
+    fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
+        let services = self.services.get_or_init(|| {
+            let services = self.state.services.values();
+            services
+                .map(|service| (service.spec.name.to_ascii_lowercase(), &**service))
+                .collect()
+        });
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let service = services.get(bare)?;
+            let is_anywhere = network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
+            let theirs = networks_of(&service.spec)
+                .iter()
+                .map(|network| network.target.as_str());
+            let usable = theirs.filter(|id| {
+                !self.state.is_node_local(id)
+                    && self.is_called(id, network)
+                    && (is_anywhere || own.contains(id))
+            });
+            Some(HostItem {
+                network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
+                ids: vec![service.id.clone()],
+                meant: service.spec.name.clone(),
+                obstacle: String::new(),
+            })
+        })
+    }
+
+    /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if the name is not bound.
+    fn bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostItem> {
+        let mut bound = service.bound_names.iter();
+        bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
+        let stack = stack_of(&service.spec);
+        let is_in_stack = |id: &String| {
+            self.state
+                .services
+                .get(id)
+                .is_some_and(|found| stack_of(&found.spec) == stack)
+        };
+        let found = self
+            .in_full(name, own, stack)
+            .filter(|host| host.ids.iter().all(is_in_stack));
+        Some(found.unwrap_or_else(|| unusable(format!(
+            "the name `{name}` meant a service of the same stack, which is gone. Deploy it again, or write the full name of another service"
+        ))))
+    }
+
+    /// Looks up a name as an alias in any stack. Names with a dot never match.
+    fn by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostItem> {
+        let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
+        is_short.then(|| self.find(name, networks, None))?
+    }
+
+    /// Looks up a name on these networks. Searches only `stack`, or all stacks if `stack` is `None`.
+    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
+        // Prefer networks that the gateway has already joined, so that it does not join others needlessly.
+        networks.sort_by_key(|id| !self.joined.contains(id));
+        let groups = readings(name).into_iter().find_map(|(bare, network)| {
+            let known = self.names().get(bare)?;
+            let meant = networks.iter().filter(|id| self.is_called(id, network));
+            let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = Vec::new();
+            for (id, stacks) in meant.filter_map(|id| Some((*id, known.get(id)?))) {
+                match stack {
+                    Some(stack) => groups.extend(stacks.get(stack).map(|bearers| (id, bearers))),
+                    None => groups.extend(stacks.values().take(SHOWN).map(|bearers| (id, bearers))),
+                }
+            }
+            (!groups.is_empty()).then_some(groups)
+        })?;
+        let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
+        let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
+        let all = Vec::from_iter(all);
+        // As in DNS, several services of one stack can share an alias on a network. The alias then resolves to all of them.
+        Some(
+            match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
+                Some((network_id, bearers)) => HostItem {
+                    network_id: network_id.to_string(),
+                    ids: bearers.iter().map(|bearer| bearer.id.to_string()).collect(),
+                    meant: all.join(", "),
+                    obstacle: String::new(),
+                },
+                None => unusable(format!(
+                    "the name `{name}` is ambiguous: it can mean {}. Write the full name of the service",
+                    all[..all.len().min(SHOWN)].join(" or ")
+                )),
+            },
+        )
+    }
+
+    /// Returns an error entry if the name exists only on networks that `asker` may not use. The gateway must not resolve such a name.
+    /// A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
+    fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let mut known = self.names().get(bare)?.iter();
+            let (id, stacks) = known
+                .find(|(id, _)| self.is_called(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
+            let bearer = stacks.values().flatten().next()?.name;
+            let network = &self.state.networks.get(*id)?.spec.name;
+            if name.contains('.') {
+                return Some(unusable(format!(
+                    "the name `{name}` is ambiguous: it can be one outside of the swarm, or mean {bearer} on network {network}. Write the full name of the service, or take the alias away"
+                )));
+            }
+            Some(unusable(format!(
+                "no network of service {asker} has the name `{name}`; it means {bearer} only on network {network}"
+            )))
+        })
+    }
+
+    fn is_called(&self, network_id: &str, name: Option<&str>) -> bool {
+        name.is_none_or(|name| {
+            let network = self.state.networks.get(network_id);
+            network.is_some_and(|network| network.spec.name.eq_ignore_ascii_case(name))
+        })
+    }
+
+    fn names(&self) -> &BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+        self.names.get_or_init(|| all_names(self.state))
+    }
+}
+
+fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+    let mut all: BTreeMap<String, BTreeMap<&str, ByStack<'_>>> = BTreeMap::new();
+    let mut add = |name: &str, network_id: &'a str, stack: &'a str, bearer: Bearer<'a>| {
+        if state.is_node_local(network_id) {
+            return;
+        }
+        let networks = all.entry(name.to_ascii_lowercase()).or_default();
+        let bearers = networks.entry(network_id).or_default().entry(stack).or_default();
+        if bearers.last().is_none_or(|last| last.id != bearer.id) {
+            bearers.push(bearer);
+        }
+    };
+    for service in state.services.values() {
+        let spec = &service.spec;
+        let bearer = Bearer {
+            id: &service.id,
+            name: &spec.name,
+        };
+        for network in networks_of(spec) {
+            for name in std::iter::once(&spec.name)
+                .chain(&network.aliases)
+                .chain(hostname_of(spec))
+            {
+                add(name, &network.target, stack_of(spec), bearer);
+            }
+        }
+    }
+    for attachment in state.attachments.values() {
+        for name in &attachment.names {
+            let bearer = Bearer {
+                id: &attachment.id,
+                name: &attachment.names[0],
+            };
+            add(name, &attachment.network.network_id, "", bearer);
+        }
+    }
+    all
+}
+
+/// Extracts the host names from these labels, in lower case. The gateway uses the same URL parser.
+pub(super) fn named(labels: &Labels) -> impl Iterator<Item = String> {
+    let addresses = labels.iter().filter(|(key, _)| {
+        let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(ADDRESS))
+    });
+    addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
+}
+
+/// Lists all ways to split a name, in the order of `dns/src/core/answer.rs`. The whole name is first, then each split from the right.
+pub(super) fn readings(name: &str) -> Vec<Reading<'_>> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let split = name
+        .rmatch_indices('.')
+        .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
+    let mut all = Vec::new();
+    for (bare, network) in std::iter::once((name, None)).chain(split) {
+        all.push((bare, network));
+        all.extend(bare.strip_prefix("tasks.").map(|service| (service, network)));
+    }
+    all
+}
+
+fn unusable(obstacle: String) -> HostItem {
+    HostItem {
+        obstacle,
+        ..HostItem::default()
+    }
+}

@@ -1,0 +1,89 @@
+//! Rules for the first start of a service that was imported from Docker Swarm.
+//!
+//! A pinned task starts on the node where it ran before, even if that node is paused, and is scheduled before other tasks. The pin ends
+//! when a task has run there, unless that task failed during the start-up period. The usual rules apply from then on.
+
+use skep_model::*;
+
+use crate::labels;
+use crate::placement::AFFINITY_LABEL;
+use crate::state::{By, ClusterState, Place, place_of};
+
+/// A migration starts all services at once. For this long, a task may fail because a service that it needs is still starting.
+pub const STARTUP_PERIOD: Nanos = 600 * SECOND;
+
+/// The node on which the task must start.
+pub fn pinned_node<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a str> {
+    let pin = pin(state.services.get(&task.service_id)?, place_of(task))?;
+    state.nodes.contains_key(&pin.node_id).then_some(&pin.node_id)
+}
+
+/// Whether the node's availability allows assigning the task to it.
+pub fn is_available(state: &ClusterState, node: &Node, task: &Task) -> bool {
+    match node.spec.availability() {
+        Availability::Active => true,
+        Availability::Pause => pinned_node(state, task) == Some(&node.id),
+        Availability::Drain => false,
+    }
+}
+
+/// Whether the next task of this place is still pinned.
+pub fn is_pinned(state: &ClusterState, service: &Service, place: Place, now: Timestamp) -> bool {
+    // Tasks that ran in Docker Swarm have no start-up period.
+    let has_started = |task: &Task| {
+        task.startup_until != 0 && task.ran_at != 0 && (task.failed_at == 0 || now >= task.startup_until)
+    };
+    pin(service, place).is_some()
+        && !state
+            .tasks
+            .by(By::Service, &service.id)
+            .any(|task| place_of(task) == place && has_started(task))
+}
+
+/// Removes the pin of this place if it has ended. Call this before the place gets a new task.
+pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, place: Place, now: Timestamp) {
+    if pin(service, place).is_some()
+        && !is_pinned(state, service, place, now)
+        && let Some(mut service) = state.services.edit(&service.id)
+        && let Some(import) = &mut service.import
+    {
+        import.pins.retain(|pin| !is_for(pin, place));
+    }
+}
+
+/// Starts the service's start-up period, and returns its end. Call this when a task is assigned. The period is extended while hosts of
+/// the old swarm have not joined, because the service may need a task that waits for one of them.
+pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Timestamp {
+    let Some(import) = state
+        .services
+        .get(service_id)
+        .and_then(|service| service.import.as_ref())
+    else {
+        return 0;
+    };
+    if import.startup_until != 0 && state.nodes.values().all(|node| node.awaited_as.is_none()) {
+        return import.startup_until;
+    }
+    let until = now.saturating_add(STARTUP_PERIOD);
+    if let Some(mut service) = state.services.edit(service_id) {
+        service.import.get_or_insert_default().startup_until = until;
+    }
+    until
+}
+
+fn pin<'a>(service: &'a Service, place: Place) -> Option<&'a ImportPin> {
+    let pin = service
+        .import
+        .as_ref()?
+        .pins
+        .iter()
+        .find(|pin| is_for(pin, place))?;
+    (labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false)).then_some(pin)
+}
+
+fn is_for(pin: &ImportPin, place: Place) -> bool {
+    match place {
+        Place::Slot(slot) => pin.slot == slot,
+        Place::Node(id) => pin.node_id == id,
+    }
+}

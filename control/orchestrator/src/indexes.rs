@@ -1,0 +1,109 @@
+//! Says by which keys the tables of the swarm's state find tasks, services, networks, attachments and volumes (`table.rs`). A key may depend
+//! only on its own object.
+
+use std::borrow::Cow;
+
+use skep_model::*;
+
+use crate::gateway::{self, bindings};
+use crate::state::{has_ended, is_wanted, networks_of};
+use crate::table::{By, Indexed};
+use crate::volume::local::is_live;
+use crate::{payload, placement};
+
+type Key<'a> = (By, Cow<'a, str>);
+
+fn key(by: By, text: &str) -> Key<'_> {
+    (by, text.into())
+}
+
+fn mark(by: By, is_marked: bool) -> Option<Key<'static>> {
+    is_marked.then(|| key(by, ""))
+}
+
+fn name(name: &str) -> Key<'static> {
+    (By::Name, name.to_ascii_lowercase().into())
+}
+
+impl Indexed for Task {
+    fn keys(&self) -> Vec<Key<'_>> {
+        let mut keys = vec![key(By::Service, &self.service_id), key(By::Node, &self.node_id)];
+        let runs =
+            self.status.state() == TaskState::Running && is_wanted(self) && self.job_iteration.is_none();
+        keys.extend(runs.then(|| key(By::RunsFor, &self.service_id)));
+        keys.extend(is_live(self).then(|| key(By::LiveOn, &self.node_id)));
+        if !has_ended(self) {
+            keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
+            keys.extend(
+                payload::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)),
+            );
+        }
+        keys.extend(mark(By::Gateway, gateway::is_gateway_task(self)));
+        keys.extend(mark(
+            By::Waiting,
+            self.status.state <= TaskState::Pending as i32 && is_wanted(self),
+        ));
+        keys
+    }
+}
+
+impl Indexed for Service {
+    fn keys(&self) -> Vec<Key<'_>> {
+        let mut keys = vec![name(&self.spec.name)];
+        keys.extend(
+            networks_of(&self.spec)
+                .iter()
+                .map(|on| key(By::Network, &on.target)),
+        );
+        keys.extend(self.vips.iter().map(|vip| key(By::Network, &vip.network_id)));
+        keys.extend(mark(By::Gateway, gateway::is_gateway(&self.spec)));
+        keys.extend(
+            bindings::defined_keys(&self.spec)
+                .into_iter()
+                .map(|name| (By::Defines, name.into())),
+        );
+        keys.extend(
+            bindings::referenced_keys(&self.spec)
+                .into_iter()
+                .map(|name| (By::RefersTo, name.into())),
+        );
+        let is_global = matches!(
+            self.spec.mode,
+            Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+        );
+        keys.extend(mark(By::Global, is_global));
+        keys.extend(mark(By::Rebalanced, placement::is_rebalanced(self)));
+        keys
+    }
+}
+
+impl Indexed for Network {
+    fn keys(&self) -> Vec<Key<'_>> {
+        mark(By::Ingress, self.spec.ingress)
+            .into_iter()
+            .chain([name(&self.spec.name), (By::Vni, self.vni.to_string().into())])
+            .collect()
+    }
+}
+
+impl Indexed for Attachment {
+    fn keys(&self) -> Vec<Key<'_>> {
+        vec![
+            key(By::Node, &self.node_id),
+            key(By::Network, &self.network.network_id),
+        ]
+    }
+}
+
+impl Indexed for VolumeRecord {
+    fn keys(&self) -> Vec<Key<'_>> {
+        let replicas = self.replicas.iter().map(|replica| &replica.node_id);
+        let nodes = [&self.node_id].into_iter().chain(&self.left).chain(replicas);
+        let mut keys = vec![key(By::Name, &self.name)];
+        keys.extend(nodes.map(|id| key(By::Node, id)));
+        keys.extend(self.users.iter().map(|user| key(By::Service, user)));
+        keys.extend(mark(By::Unavailable, self.state().is_unavailable()));
+        keys.extend(mark(By::Moved, !self.left.is_empty()));
+        keys
+    }
+}

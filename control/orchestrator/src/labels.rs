@@ -1,0 +1,192 @@
+//! Checks and reads `skep.*` labels by the table in `labels/table.rs`.
+//!
+//! A label that is unknown or on the wrong object has no effect, and may leave a port open. The API refuses such a label when a user
+//! adds it. A label that is already stored, for example after a migration, only causes warnings.
+
+mod scope;
+mod table;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use skep_model::{Labels, Nanos, ServiceSpec};
+use strsim::osa_distance;
+
+use crate::gateway::{begins, is_gateway};
+use crate::state::{ClusterState, node_name};
+pub use scope::Scope;
+pub use table::{LABELS, Label};
+pub use value::parse_networks;
+
+const PREFIX: &str = "skep.";
+/// Longer keys get no suggestion, because comparing them is slow.
+const MAX_COMPARED_KEY: usize = 128;
+/// The max number of labels in the warnings about one object.
+const MAX_WARNINGS: usize = 5;
+
+fn find(key: &str) -> Option<&'static Label> {
+    LABELS.iter().find(|label| match label.name.strip_suffix('*') {
+        Some(prefix) => begins(key, prefix),
+        None => label.name == key,
+    })
+}
+
+/// Returns `None` if the label is absent or invalid.
+pub fn flag(labels: &Labels, key: &str) -> Option<bool> {
+    labels.get(key)?.parse().ok()
+}
+
+/// Returns `None` if the label is absent, invalid or a keyword.
+pub fn duration(labels: &Labels, key: &str) -> Option<Nanos> {
+    parse_duration(key, labels.get(key)?)
+}
+
+/// Parses a duration within the limits of the label `key`.
+pub fn parse_duration(key: &str, text: &str) -> Option<Nanos> {
+    find(key)?.value.duration(text)
+}
+
+/// One label, and the kind of object that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry<'a> {
+    pub scope: Scope,
+    pub key: &'a str,
+    pub value: &'a str,
+}
+
+pub fn entries(scope: Scope, labels: &Labels) -> impl Iterator<Item = Entry<'_>> {
+    labels.iter().map(move |(key, value)| Entry { scope, key, value })
+}
+
+/// The labels of a service, of its containers and of its volumes.
+pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Entry<'_>> {
+    let scope = if is_gateway(spec) {
+        Scope::Gateway
+    } else {
+        Scope::Service
+    };
+    let container = &spec.task.container;
+    let volumes = container
+        .mounts
+        .iter()
+        .flat_map(|mount| entries(Scope::Volume, &mount.volume.labels));
+    entries(scope, &spec.labels)
+        .chain(entries(Scope::TaskContainer, &container.labels))
+        .chain(volumes)
+}
+
+impl Entry<'_> {
+    /// # Errors
+    /// The key begins with `skep.`, and is unknown or belongs on another kind of object.
+    pub fn check_key(self) -> Result<(), String> {
+        let key = self.key;
+        if !begins(key, PREFIX) {
+            return Ok(());
+        }
+        let Some(label) = find(key) else {
+            return Err(match suggestion(key) {
+                Some(known) => format!("unknown label {key} (did you mean {known}?)"),
+                None => format!("unknown label {key} (docs/labels.md lists all labels)"),
+            });
+        };
+        if self.scope.is_among(label.scopes) {
+            return Ok(());
+        }
+        Err(format!(
+            "label {key} has no effect on {}: {}",
+            self.scope.noun(),
+            label.scopes[0].advice()
+        ))
+    }
+
+    /// # Errors
+    /// The label applies to this object, and its value is invalid.
+    pub fn check_value(self) -> Result<(), String> {
+        let Entry { scope, key, value } = self;
+        let Some(label) = find(key).filter(|label| scope.is_among(label.scopes)) else {
+            return Ok(());
+        };
+        let checked = label.value.check(label.keywords, value);
+        checked.map_err(|reason| format!("invalid label {key}={value}: {reason}"))
+    }
+
+    /// A typo in `skep` itself is never refused, because the label may belong to another tool.
+    fn misspelled_prefix(self) -> Option<String> {
+        let (prefix, rest) = self.key.split_once('.')?;
+        let is_close = prefix.len() <= PREFIX.len() && osa_distance(prefix, "skep") == 1;
+        let known = is_close.then(|| format!("{PREFIX}{rest}"))?;
+        find(&known).map(|_| format!("label {} has no effect (did you mean {known}?)", self.key))
+    }
+}
+
+/// The known key that is most similar to `key`, or else one with the same last part.
+fn suggestion(key: &str) -> Option<String> {
+    if key.len() > MAX_COMPARED_KEY {
+        return None;
+    }
+    let key = key.to_ascii_lowercase();
+    let name_and_option = key.splitn(4, '.').nth(3).unwrap_or("NAME.OPTION");
+    let known = LABELS
+        .iter()
+        .map(|label| label.name.replace('*', name_and_option));
+    let scored = known.map(|known| (osa_distance(&key, &known), known));
+    let similar = scored.filter(|(distance, known)| {
+        *distance <= key.len() / 4
+            || (!known.starts_with("skep.http.") && known.rsplit('.').next() == key.rsplit('.').next())
+    });
+    similar.min().map(|(_, known)| known)
+}
+
+/// Describes the labels that have no effect.
+pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
+    let warnings = entries.filter_map(|entry| entry.check_key().err().or_else(|| entry.misspelled_prefix()));
+    warnings.take(MAX_WARNINGS).collect()
+}
+
+/// Warns of Traefik's labels on containers. They are not refused, because a Traefik that watches containers reads them.
+pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
+    let mut keys = spec.task.container.labels.keys();
+    let key = keys.find(|key| begins(key, "traefik.") && !spec.labels.contains_key(*key))?;
+    Some(format!(
+        "the gateway ignores the container label {key}: {}",
+        Scope::Service.advice()
+    ))
+}
+
+/// Lists the objects that have labels without effect, each as a title such as `service web` and a warning.
+pub fn stored_warnings(state: &ClusterState) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    let mut add = |kind: &str, name: &str, warnings: Vec<String>| {
+        if !warnings.is_empty() {
+            found.push((format!("{kind} {name}"), warnings.join("; ")));
+        }
+    };
+    let has_gateway = crate::gateway::gateway(state).is_some();
+    for spec in state.services.values().map(|service| &service.spec) {
+        let mut all = warnings(of_service(spec));
+        all.extend(traefik_warning(spec).filter(|_| has_gateway));
+        add("service", &spec.name, all);
+    }
+    for node in state.nodes.values() {
+        add(
+            "node",
+            node_name(node),
+            warnings(entries(Scope::Node, &node.spec.labels)),
+        );
+    }
+    for spec in state.networks.values().map(|network| &network.spec) {
+        add(
+            "network",
+            &spec.name,
+            warnings(entries(Scope::Network, &spec.labels)),
+        );
+    }
+    if let Some(cluster) = &state.cluster {
+        add(
+            "swarm",
+            &cluster.id,
+            warnings(entries(Scope::Swarm, &cluster.spec.labels)),
+        );
+    }
+    found
+}

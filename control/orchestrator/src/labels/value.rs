@@ -1,0 +1,129 @@
+//! The types of label values. Each type has one parser, so a spelling that one label accepts is valid for all labels of that type.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnet::IpNet;
+use skep_model::{Nanos, ip_of};
+
+use crate::cron::schedule::{Schedule, find_zone};
+use crate::{constraint, duration};
+
+/// The max number of networks in one label.
+const MAX_NETWORKS: usize = 1024;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Type {
+    /// Only the label's keywords are valid.
+    Keyword,
+    Bool,
+    /// With its min and max.
+    Number(u32, u32),
+    /// With its min and max.
+    Duration(&'static str, &'static str),
+    AnyDuration,
+    /// A prefix length is ignored.
+    Address,
+    Addresses,
+    Networks,
+    /// Placement constraints, separated by commas.
+    Constraints,
+    Schedule,
+    TimeZone,
+    /// Free text, or a syntax that only the label's reader knows.
+    Text,
+}
+
+impl Type {
+    pub(super) fn check(self, keywords: &[&str], text: &str) -> Result<(), String> {
+        let is_valid = match self {
+            _ if keywords.contains(&text) => true,
+            Type::Keyword => false,
+            Type::Bool => text.parse::<bool>().is_ok(),
+            Type::Number(min, max) => text.parse().is_ok_and(|number| (min..=max).contains(&number)),
+            Type::Duration(..) | Type::AnyDuration => self.duration(text).is_some(),
+            Type::Address => ip_of(text).is_some(),
+            Type::Addresses => text.split(',').all(|word| word.trim().parse::<IpAddr>().is_ok()),
+            Type::Networks => return parse_networks(text).map(drop),
+            Type::Constraints => return constraint::parse_list(text).map(drop),
+            Type::Schedule => return Schedule::parse(text, "").map(drop),
+            Type::TimeZone => return find_zone(text).map(drop),
+            Type::Text => true,
+        };
+        is_valid
+            .then_some(())
+            .ok_or_else(|| format!("expected {}", self.describe(keywords)))
+    }
+
+    /// Parses a duration within the type's limits.
+    pub(super) fn duration(self, text: &str) -> Option<Nanos> {
+        let value = duration::parse(text)?;
+        match self {
+            Type::Duration(min, max) => (duration::parse(min)?..=duration::parse(max)?)
+                .contains(&value)
+                .then_some(value),
+            _ => Some(value),
+        }
+    }
+
+    /// Lists the valid values for users.
+    pub(super) fn describe(self, keywords: &[&str]) -> String {
+        let values = match self {
+            Type::Keyword => "",
+            Type::Bool => "true or false",
+            Type::Number(min, max) => &format!("a number from {min} to {max}"),
+            Type::Duration(min, max) => &format!("a duration from {min} to {max}"),
+            Type::AnyDuration => "a duration such as 10m",
+            Type::Address => "an address such as 192.168.50.100",
+            Type::Addresses => "addresses such as 203.0.113.7,2001:db8::7",
+            Type::Networks => "networks such as 10.0.0.0/8,192.168.1.7",
+            Type::Constraints => "constraints such as node.labels.zone!=dmz, separated by commas",
+            Type::Schedule => "a schedule",
+            Type::TimeZone => "a time zone such as Europe/Berlin",
+            Type::Text => "text",
+        };
+        let mut choices = [keywords, &[values]].concat();
+        choices.retain(|choice| !choice.is_empty());
+        match choices.split_last() {
+            Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+            _ => choices.concat(),
+        }
+    }
+}
+
+/// Parses networks and addresses that are separated by commas. The error names the invalid network.
+pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
+    let networks = text.split(',').map(|word| network(word.trim()));
+    let mut networks = networks.collect::<Result<Vec<IpNet>, String>>()?;
+    networks.sort_unstable();
+    networks.dedup();
+    if networks.len() > MAX_NETWORKS {
+        let count = networks.len();
+        return Err(format!(
+            "{count} networks are too many, the limit is {MAX_NETWORKS}"
+        ));
+    }
+    Ok(networks)
+}
+
+fn network(word: &str) -> Result<IpNet, String> {
+    let network = match word.parse::<IpAddr>() {
+        Ok(address) => IpNet::from(address),
+        Err(_) => word.parse().map_err(|_| {
+            format!("'{word}' is no network: expected a list such as 10.0.0.0/8,192.168.1.7,fd00::/8")
+        })?,
+    };
+    if network.trunc() != network {
+        let (meant, address) = (network.trunc(), network.addr());
+        return Err(format!("'{word}' is no network: write {meant} or {address}"));
+    }
+    match network.addr() {
+        IpAddr::V6(address) if is_mapped(address) => Err(format!(
+            "'{word}' is an IPv4 address in IPv6 form: write it as IPv4"
+        )),
+        _ => Ok(network),
+    }
+}
+
+fn is_mapped(address: Ipv6Addr) -> bool {
+    address.to_ipv4_mapped().is_some()
+}

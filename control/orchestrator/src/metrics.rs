@@ -1,0 +1,120 @@
+//! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics, on which port, and who
+//! may read the metrics. `agent/src/metrics/` produces the metrics.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use skep_model::*;
+
+use crate::network::allow;
+use crate::state::ClusterState;
+
+/// These labels are set on the swarm, not on a service.
+pub const LISTEN: &str = "skep.metrics.listen";
+pub const ALLOW: &str = "skep.metrics.allow";
+
+/// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is free for metrics, and
+/// former Swarm hosts already have it open in their firewalls.
+pub const DEFAULT_PORT: u16 = 7946;
+/// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
+pub const PRIVATE: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
+
+/// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody gets access by mistake.
+pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
+    let listen = listen(swarm.get(LISTEN)?).ok()?;
+    let allow = swarm.get(ALLOW).map_or(PRIVATE, String::as_str);
+    Some(MetricsItem {
+        listen: listen.to_string(),
+        allowed: allowed(allow).ok()?,
+    })
+}
+
+/// Parses `ADDR:PORT` or `PORT`.
+///
+/// # Errors
+/// The address is invalid. The message tells the user why.
+pub fn listen(text: &str) -> Result<SocketAddr, String> {
+    let port = text.trim_start_matches(':').parse::<u16>().ok();
+    let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+    let address = any.or_else(|| text.parse().ok()).ok_or_else(|| {
+        format!("'{text}' is no address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
+    })?;
+    let ip = address.ip();
+    if !ip.is_unspecified() && !ip.is_loopback() {
+        return Err(format!(
+            "all nodes listen on this address, and {ip} belongs to one: use 0.0.0.0 (all addresses), [::] (IPv6, too) or 127.0.0.1. \
+             --allow says who may read"
+        ));
+    }
+    match address.port() {
+        0 => Err("nodes need a port that Prometheus knows: 0 is none".to_string()),
+        _ => Ok(address),
+    }
+}
+
+/// Parses the list of networks that may read the metrics.
+///
+/// # Errors
+/// The list is invalid. The message tells the user why.
+pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
+    let networks = allow::parse(text)?;
+    if networks.is_empty() {
+        let everybody = [
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+            IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED),
+        ];
+        let all = everybody
+            .into_iter()
+            .filter_map(|ip| ipnet::IpNet::new(ip, 0).ok());
+        return Ok(all.map(Address::from).collect());
+    }
+    Ok(networks.into_iter().map(Address::from).collect())
+}
+
+/// Finds a service that publishes this TCP port. Clients would reach that service instead of the metrics.
+pub fn publisher(state: &ClusterState, port: u16) -> Option<&str> {
+    let mut services = state.services.values();
+    let publishes = |service: &&std::sync::Arc<Service>| {
+        let mut ports = service.ports.iter();
+        ports.any(|one| one.published_port == u32::from(port) && one.protocol() == Protocol::Tcp)
+    };
+    services.find(publishes).map(|service| service.spec.name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(pairs: &[(&str, &str)]) -> Labels {
+        pairs
+            .iter()
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect()
+    }
+
+    #[test]
+    fn an_address_of_one_node_is_refused() {
+        assert_eq!(listen("9100").unwrap().to_string(), "0.0.0.0:9100");
+        assert_eq!(listen("[::]:7946").unwrap().to_string(), "[::]:7946");
+        assert!(listen("192.0.2.1:7946").unwrap_err().contains("belongs to one"));
+        assert!(listen("7946/tcp").unwrap_err().contains("'7946/tcp'"));
+        assert!(listen("0").is_err());
+    }
+
+    #[test]
+    fn nobody_is_let_in_by_mistake() {
+        assert_eq!(settings(&labels(&[])), None);
+        let item = settings(&labels(&[(LISTEN, "0.0.0.0:7946")])).unwrap();
+        let lets_in = |item: &MetricsItem, ip: &str| {
+            let ip: IpAddr = ip.parse().unwrap();
+            item.allowed.iter().any(|network| network.net().contains(&ip))
+        };
+        assert!(lets_in(&item, "192.168.1.9") && lets_in(&item, "fd00::1"));
+        assert!(!lets_in(&item, "203.0.113.5") && !lets_in(&item, "2001:db8::1"));
+        assert_eq!(
+            settings(&labels(&[(LISTEN, "0.0.0.0:7946"), (ALLOW, "friends")])),
+            None
+        );
+        let all = settings(&labels(&[(LISTEN, "0.0.0.0:7946"), (ALLOW, "all")])).unwrap();
+        assert!(lets_in(&all, "203.0.113.5") && lets_in(&all, "2001:db8::1"));
+    }
+}

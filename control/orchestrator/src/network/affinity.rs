@@ -1,0 +1,32 @@
+//! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The gateway has affinity by
+//! default, because each gateway task counts rate limits separately. That default is off if the gateway is behind a proxy. The data
+//! plane applies affinity in `ebpf/programs/src/bin/datapath/row.rs`.
+
+use skep_model::*;
+
+use crate::gateway;
+
+/// A service label whose value is `client` or `none`.
+pub const LABEL: &str = "skep.ingress.affinity";
+/// This label on the gateway service lists the proxies in front of the gateway.
+const PROXIES: &str = "skep.gateway.trusted-ips";
+
+fn parse(text: &str) -> Option<bool> {
+    match text {
+        "client" => Some(true),
+        "none" => Some(false),
+        _ => None,
+    }
+}
+
+/// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and might overload it.
+fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
+    let mut labels = spec.labels.iter();
+    labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
+}
+
+/// Whether the client's address alone selects the task.
+pub fn is_by_client(spec: &ServiceSpec) -> bool {
+    let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
+    asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
+}

@@ -1,0 +1,90 @@
+//! Decides which networks are encrypted, and which nodes get each other's WireGuard keys. `--opt encrypted` encrypts one network.
+//! `skep swarm encrypt always` encrypts all networks and the routing mesh.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use crate::state::*;
+
+/// This driver option encrypts an overlay network. As in Swarm, its value is ignored (libnetwork drivers/overlay/ov_network.go).
+pub const OPTION: &str = "encrypted";
+/// A swarm label that encrypts every network and the routing mesh.
+pub const LABEL: &str = "skep.network.encrypt";
+/// The only valid value of [`LABEL`].
+pub const ALWAYS: &str = "always";
+/// A swarm label that accepts unencrypted traffic between public addresses.
+pub const ALLOW_PUBLIC_LABEL: &str = "skep.network.allow-public";
+
+pub fn allows_public(state: &ClusterState) -> bool {
+    let cluster = state.cluster.as_ref();
+    cluster.is_some_and(|c| c.spec.labels.contains_key(ALLOW_PUBLIC_LABEL))
+}
+
+pub fn is_always(state: &ClusterState) -> bool {
+    let cluster = state.cluster.as_ref();
+    cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
+}
+
+/// Whether the network's packets go through WireGuard between nodes. Encrypting the ingress network encrypts the routing mesh.
+pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
+    if network.spec.is_node_local() {
+        return false;
+    }
+    is_always(state) || network.spec.options.contains_key(OPTION)
+}
+
+pub fn plain_networks(state: &ClusterState) -> Vec<&str> {
+    let networks = state.networks.values().map(|network| &**network);
+    let plain = networks.filter(|network| !is_encrypted(state, network));
+    let mut names: Vec<&str> = plain.map(|n| n.spec.name.as_str()).collect();
+    names.sort_unstable();
+    names
+}
+
+pub fn is_mesh_encrypted(state: &ClusterState) -> bool {
+    state
+        .ingress()
+        .is_some_and(|network| is_encrypted(state, network))
+}
+
+/// The nodes that share an encrypted network with a given node.
+pub enum Partners<'a> {
+    /// The routing mesh is encrypted, and every node takes part in the mesh.
+    All,
+    These(BTreeSet<&'a str>),
+}
+
+impl<'a> Partners<'a> {
+    /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that node.
+    pub fn of(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
+        if is_mesh_encrypted(state) {
+            return Self::All;
+        }
+        let encrypted: BTreeSet<&str> = hosted
+            .values()
+            .filter(|network| is_encrypted(state, network))
+            .map(|network| network.id.as_str())
+            .collect();
+        let mut nodes = BTreeSet::new();
+        if encrypted.is_empty() {
+            return Self::These(nodes);
+        }
+        let is_shared = |network: &NetworkAttachment| encrypted.contains(network.network_id.as_str());
+        for task in state.tasks.values() {
+            if is_assigned(task) && !has_ended(task) && task.networks.iter().any(is_shared) {
+                nodes.insert(task.node_id.as_str());
+            }
+        }
+        let attachments = state.attachments.values().filter(|a| is_shared(&a.network));
+        nodes.extend(attachments.map(|a| a.node_id.as_str()));
+        Self::These(nodes)
+    }
+
+    pub fn contain(&self, node_id: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::These(nodes) => nodes.contains(node_id),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and at which addresses their tasks do.
+//!
+//! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet, a task's IPv6 address is
+//! derived from its IPv4 address, and `agent/src/network/ingress_ipv6.rs` adds it to the running container.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use ipnet::{IpNet, Ipv6Net};
+use skep_model::{Address, IpamConfig, Service, v4, v6};
+
+use crate::labels;
+use crate::state::ClusterState;
+
+/// A label of a service, or of the swarm, where it sets the default.
+pub const LABEL: &str = "skep.ingress.ipv6";
+
+/// The subnet of derived addresses. All swarms use the same unique local prefix, because these addresses never leave their node.
+pub const SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0x6b65, 0x7000, 0, 0, 0, 0, 0), 96);
+pub const GATEWAY: Ipv6Addr = derive(Ipv4Addr::new(0, 0, 0, 1));
+
+pub const fn derive(address: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from_bits(SUBNET.addr().to_bits() | address.to_bits() as u128)
+}
+
+/// Whether services without the label accept IPv6 clients.
+pub fn default(state: &ClusterState) -> bool {
+    let cluster = state.cluster.as_ref();
+    let label = cluster.and_then(|cluster| labels::flag(&cluster.spec.labels, LABEL));
+    label.unwrap_or_else(|| {
+        state
+            .ingress()
+            .is_some_and(|network| network.ipam.iter().any(IpamConfig::is_ipv6))
+    })
+}
+
+/// A service with an ingress address of its own accepts only the family of that address.
+pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
+    match super::ingress::scope_of(service) {
+        Some(address) => address.is_ipv6(),
+        None => labels::flag(&service.spec.labels, LABEL).unwrap_or_else(|| default(state)),
+    }
+}
+
+/// Returns a task's addresses on the ingress network, with the derived address if the network has no IPv6.
+pub fn dual_stack(addresses: &[Address]) -> Vec<Address> {
+    let derived = v4(addresses).filter(|_| v6(addresses).is_none()).map(derive);
+    let derived = derived.map(|address| IpNet::V6(address.into()).into());
+    addresses.iter().copied().chain(derived).collect()
+}

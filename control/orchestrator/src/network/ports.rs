@@ -1,0 +1,58 @@
+//! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a service that would exceed the
+//! limit. `core/apply/service.rs` checks for port conflicts.
+
+use skep_model::*;
+
+use crate::refusal::blocked;
+use crate::state::ClusterState;
+
+/// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
+/// `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port, but needs free source ports
+/// for its own connections. A node has 28,232 source ports (`net.ipv4.ip_local_port_range`).
+const MAX: usize = 20_000;
+
+fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
+    let in_mesh = ports.iter().filter(|p| p.publish_mode() == PublishMode::Ingress);
+    in_mesh.filter(|p| p.protocol() == protocol).count()
+}
+
+/// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which need not exist yet.
+pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Refused> {
+    let Some(endpoint) = &spec.endpoint else {
+        return Ok(());
+    };
+    for (protocol, name) in [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP")] {
+        let asked = count(&endpoint.ports, protocol);
+        let had = state
+            .services
+            .get(id)
+            .map_or(0, |own| count(&own.ports, protocol));
+        // Most updates add no port, and need no scan of all services.
+        if asked <= had {
+            continue;
+        }
+        let others = state.services.values().filter(|service| service.id != id);
+        let taken: usize = others.map(|service| count(&service.ports, protocol)).sum();
+        if taken + asked > MAX {
+            return Err(blocked(format!(
+                "no room for {asked} published {name} ports: the limit of the swarm is {MAX}, and other services have {taken}. Publish fewer ports, or use mode=host"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the task's node chooses the number of this port.
+pub fn is_dynamic(port: &PortConfig) -> bool {
+    port.publish_mode() == PublishMode::Host && port.published_port == 0
+}
+
+/// Gives dynamic ports the numbers that their node chose. `numbers` has one element for each host-mode port.
+pub fn fill_dynamic(ports: &mut [PortConfig], numbers: impl Iterator<Item = u32>) {
+    let host_ports = ports
+        .iter_mut()
+        .filter(|port| port.publish_mode() == PublishMode::Host);
+    for (port, number) in host_ports.zip(numbers).filter(|(port, _)| is_dynamic(port)) {
+        port.published_port = number;
+    }
+}

@@ -1,0 +1,46 @@
+//! Decides when the next step of a probe key rotation is due, and which nodes delay it. `core/apply/probe_key.rs` applies the steps.
+//!
+//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three
+//! steps. First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last,
+//! the old key is dropped. A step begins only when every node has finished the previous step. As a result, no node ever refuses a
+//! probe because of its key, and no live node is mistaken for dead.
+//!
+//! The rotation does not wait for a node that is down. Such a node learns the current key when it reconnects.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::state::ClusterState;
+
+/// Returns the [`TurnProbeKey::done`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some
+/// node is still behind. `tables` maps the id of each connected node to the Raft index that the node has applied.
+pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
+    let cluster = state.cluster.as_ref()?;
+    match &cluster.probe_key_change {
+        None => cluster.is_probe_key_exposed.then_some(0),
+        // Another node left before anybody signed with the new key. That node may know the new key, so the rotation starts again.
+        Some(change) if cluster.is_probe_key_exposed && !change.is_taken_over => Some(change.since),
+        Some(change) => late(state, tables, change.since)
+            .next()
+            .is_none()
+            .then_some(change.since),
+    }
+}
+
+/// The nodes that have not yet applied the step at Raft index `since`.
+pub fn late<'a>(
+    state: &'a ClusterState,
+    tables: &'a BTreeMap<String, u64>,
+    since: u64,
+) -> impl Iterator<Item = &'a str> {
+    let nodes = state
+        .nodes
+        .values()
+        .filter(move |node| match tables.get(&node.id) {
+            Some(at) => *at < since,
+            // A node that has never connected to a manager has no key, so the rotation does not wait for it.
+            None => node.had_session && node.state() != NodeState::Down,
+        });
+    nodes.map(|node| node.id.as_str())
+}

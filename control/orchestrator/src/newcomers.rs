@@ -1,0 +1,31 @@
+//! Decides when to remove a node that joined the swarm but never opened a session with a manager.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use crate::state::ClusterState;
+
+/// A node that never opened a session is removed this long after it was marked down.
+pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
+
+/// The ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait for their host (`awaited.rs`).
+///
+/// A node is removed some time after a leader has marked it down. The state stores the time of that mark, so a new leader does not
+/// count from zero. The join time is not used, because it can come from any manager's clock. A wrong clock could remove a node that
+/// is still joining.
+pub fn overdue<'a>(
+    state: &'a ClusterState,
+    members: &'a BTreeSet<u64>,
+    now: Timestamp,
+) -> impl Iterator<Item = &'a str> {
+    let never_came =
+        |node: &Node| !node.had_session && node.state() == NodeState::Down && node.down_since != 0;
+    let nodes = state.nodes.values().filter(move |node| {
+        never_came(node)
+            && node.awaited_as.is_none()
+            && !members.contains(&node.raft_id)
+            && now - node.down_since >= PATIENCE
+    });
+    nodes.map(|node| node.id.as_str())
+}

@@ -1,0 +1,174 @@
+//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `core/faults.rs`, `skep status` and
+//! the metrics all use these numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
+
+use crate::state::{By, ClusterState, is_completed, is_job, is_wanted, takes_place};
+
+/// The task counts that `docker service ls` shows in the column REPLICAS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceStatus {
+    pub running_tasks: u64,
+    pub desired_tasks: u64,
+    pub completed_tasks: u64,
+}
+
+impl ServiceStatus {
+    /// The counts of [`Counted::of`]. Reads no tasks for a replicated service, because most tasks are history.
+    pub fn of(state: &ClusterState, service: &Service) -> ServiceStatus {
+        match &service.spec.mode {
+            Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
+                ServiceStatus {
+                    running_tasks: state.tasks.count(By::RunsFor, &service.id) as u64,
+                    desired_tasks: mode.replicas.unwrap_or(1),
+                    completed_tasks: 0,
+                }
+            }
+            _ => Counted::of(state, service).status,
+        }
+    }
+}
+
+/// A service with its tasks and their counts.
+pub struct Counted<'a> {
+    pub service: &'a Service,
+    pub tasks: Vec<&'a Task>,
+    pub status: ServiceStatus,
+}
+
+impl<'a> Counted<'a> {
+    /// Counts the tasks of one service.
+    pub fn of(state: &'a ClusterState, service: &'a Service) -> Counted<'a> {
+        let tasks = state.tasks.by(By::Service, &service.id);
+        Counted::new(service, tasks.map(|task| &**task).collect())
+    }
+
+    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts.
+    /// A task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
+    fn new(service: &'a Service, tasks: Vec<&'a Task>) -> Counted<'a> {
+        let iteration = service.job.map(|job| job.iteration);
+        let present = tasks.iter().filter(|task| task.job_iteration == iteration);
+        let count = |counts: fn(&Task) -> bool| present.clone().filter(|task| counts(task)).count() as u64;
+        let status = ServiceStatus {
+            running_tasks: count(|task| task.status.state() == TaskState::Running && is_wanted(task)),
+            desired_tasks: match &service.spec.mode {
+                Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
+                Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
+                // For global and scheduled services, count the wanted tasks. A scheduled service wants tasks only during a run.
+                Some(_) => count(takes_place),
+                None => 1,
+            },
+            completed_tasks: count(is_completed),
+        };
+        Counted {
+            service,
+            tasks,
+            status,
+        }
+    }
+
+    /// Whether the service's tasks should run all the time. False for jobs and scheduled services.
+    pub fn runs_always(&self) -> bool {
+        !is_job(&self.service.spec) && self.service.cron.is_none()
+    }
+
+    /// The number of tasks that should run now. Leaves out the slots whose task has completed and is not restarted.
+    pub fn expected_tasks(&self) -> u64 {
+        let policy = self.service.spec.task.restart.as_ref();
+        if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {
+            return self.status.desired_tasks;
+        }
+        let mut tasks = self.tasks.clone();
+        tasks.retain(|task| !task.preassigned && task.desired_state < TaskState::Remove as i32);
+        tasks.sort_by_key(|task| (task.meta.created_at, &task.id));
+        let newest: BTreeMap<u64, &Task> = tasks.into_iter().map(|task| (task.slot, task)).collect();
+        let completed = newest
+            .values()
+            .filter(|task| task.status.state() == TaskState::Complete);
+        self.status.desired_tasks.saturating_sub(completed.count() as u64)
+    }
+
+    /// The number of tasks that the current update has replaced, or `None` if no update is in progress.
+    pub fn replaced(&self) -> Option<u64> {
+        let update = self.service.update_status.as_ref()?;
+        let is_new = |task: &&&Task| is_wanted(task) && task.spec_version == self.service.spec_version;
+        let runs = ["updating", "rollback_started"].contains(&update.state.as_str());
+        runs.then(|| self.tasks.iter().filter(is_new).count() as u64)
+    }
+}
+
+/// Counts the tasks of all services.
+pub fn services(state: &ClusterState) -> Vec<Counted<'_>> {
+    state
+        .services
+        .values()
+        .map(|service| Counted::of(state, service))
+        .collect()
+}
+
+/// The nodes that have not left the swarm. A node that has left stays in the state until somebody removes it.
+pub fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    let nodes = state.nodes.values().map(|node| &**node);
+    nodes.filter(|node| !node.has_left)
+}
+
+pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
+}
+
+/// The number of healthy objects, and the total number of objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    pub good: u64,
+    pub all: u64,
+}
+
+impl Count {
+    pub fn of<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
+        all.into_iter().fold(Count::default(), |count, one| Count {
+            good: count.good + u64::from(is_good(one)),
+            all: count.all + 1,
+        })
+    }
+}
+
+/// Counts the managers, and also returns the size of a quorum. `answering` holds the Raft ids of the managers that respond.
+pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
+    let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
+    (count, count.all / 2 + 1)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overview {
+    /// A node counts as good if it is ready.
+    pub nodes: Count,
+    /// A manager counts as good if it responds.
+    pub managers: Count,
+    /// A service counts as good if all of its tasks are running.
+    pub services: Count,
+    /// A task counts as good if it is running.
+    pub tasks: Count,
+}
+
+/// Counts nodes, managers, services and tasks. `answering` holds the Raft ids of the managers that respond.
+pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
+    let steady = services(state).into_iter().filter(Counted::runs_always);
+    let count = |counted: Counted| Count {
+        good: counted.status.running_tasks,
+        all: counted.expected_tasks(),
+    };
+    let counts: Vec<Count> = steady.map(count).collect();
+    Overview {
+        nodes: Count::of(members(state), |node| node.state() == NodeState::Ready),
+        managers: quorum(state, answering).0,
+        services: Count::of(&counts, |count| count.good >= count.all),
+        tasks: Count {
+            good: counts.iter().map(|count| count.good).sum(),
+            all: counts.iter().map(|count| count.all).sum(),
+        },
+    }
+}

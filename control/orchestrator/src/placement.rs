@@ -1,0 +1,88 @@
+//! Reads the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
+//! which services these labels apply to, and which volumes keep their data on a single node.
+
+use skep_model::*;
+
+use crate::labels;
+use crate::volume::bind_mounts;
+
+/// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
+pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
+/// If this label is `true`, running tasks are moved when they are spread unevenly and another node has room.
+pub const REBALANCE_LABEL: &str = "skep.rebalance";
+/// Unless this label is `false`, a task stays on the node that holds the data of the task's local volumes.
+pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
+/// If this label is `true`, a constraint that pins the service to one node gives way when the service's volumes move.
+pub const UNPIN_LABEL: &str = "skep.volume.unpin";
+
+/// Whether the service's tasks fill up one node after another.
+pub fn is_packed(spec: &ServiceSpec) -> bool {
+    spec.labels
+        .get(STRATEGY_LABEL)
+        .is_some_and(|value| value == "binpack")
+}
+
+/// Whether running tasks may be moved to spread them evenly. False for `binpack` services, which are uneven on purpose. Also false for
+/// services whose tasks must stay with their data.
+pub fn is_rebalanced(service: &Service) -> bool {
+    let spec = &service.spec;
+    labels::flag(&spec.labels, REBALANCE_LABEL) == Some(true) && !is_packed(spec) && !stays_with_data(service)
+}
+
+/// Whether the service's tasks must stay on the nodes that hold their local volumes.
+pub fn stays_with_data(service: &Service) -> bool {
+    let is_asked = labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false);
+    is_asked
+        && (has_local_data(&service.spec.task) || bind_mounts::named(&service.spec.labels).next().is_some())
+}
+
+/// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A volume with driver
+/// options does not count, because its data is elsewhere, such as on an NFS export or a device. An anonymous volume does not count
+/// either, because it is new for each task.
+pub fn has_local_data(task: &TaskSpec) -> bool {
+    task.container.mounts.iter().any(is_local_volume)
+}
+
+/// Whether the mount is a named volume whose data exists only on the task's node.
+pub fn is_local_volume(mount: &Mount) -> bool {
+    let driver = &mount.volume.driver;
+    mount.kind() == MountKind::Volume
+        && !mount.source.is_empty()
+        && matches!(driver.name.as_str(), "" | "local")
+        && driver.options.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_data_is_in_named_volumes_of_the_local_driver() {
+        let has = |kind: MountKind, source: &str, driver: &str, options: &[(&str, &str)]| {
+            let mut task = TaskSpec::default();
+            task.container.mounts.push(Mount {
+                kind: kind.into(),
+                source: source.into(),
+                target: "/data".into(),
+                volume: VolumeOptions {
+                    driver: Driver {
+                        name: driver.into(),
+                        options: options
+                            .iter()
+                            .map(|(k, v)| (k.to_string(), v.to_string()))
+                            .collect(),
+                    },
+                    ..VolumeOptions::default()
+                },
+                ..Mount::default()
+            });
+            has_local_data(&task)
+        };
+        assert!(has(MountKind::Volume, "data", "", &[]));
+        assert!(has(MountKind::Volume, "data", "local", &[]));
+        assert!(!has(MountKind::Volume, "", "", &[]));
+        assert!(!has(MountKind::Bind, "/srv", "", &[]));
+        assert!(!has(MountKind::Volume, "data", "rexray", &[]));
+        assert!(!has(MountKind::Volume, "data", "local", &[("type", "nfs")]));
+    }
+}

@@ -1,0 +1,146 @@
+//! Runs one round of planning on the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, and `schedule.rs`
+//! chooses their nodes. `restart.rs` and `update.rs` replace tasks, and `reap.rs` deletes them.
+//!
+//! A plan is only data. The leader proposes its steps, and plans again until no step is left.
+//!
+//! A round is level-triggered: it looks at the state, not at what has changed. [`Rest`] only lets a round skip idle services.
+
+mod enforce;
+mod gateway;
+mod ingress;
+mod moves;
+mod orchestrate;
+mod reap;
+mod rebalance;
+mod rest;
+mod restart;
+mod round;
+pub(super) mod schedule;
+mod slot;
+mod update;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::state::*;
+use crate::address::AddressBook;
+use crate::failures::FailureMemory;
+use rest::News;
+pub use rest::Rest;
+pub use round::Plan;
+use round::{MAX_ROUND, Round, Services, Slots};
+
+/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each ingress address. `new_id`
+/// makes object ids. `rest` says which services can be skipped. `Rest::default()` skips no service.
+///
+/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
+/// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
+pub fn plan(
+    state: &ClusterState,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> String,
+    failures: &FailureMemory,
+    rest: &Rest,
+) -> Plan {
+    let news = rest.news(state, now);
+    let (services, waiting) = read(state, &news);
+    let mut round = Round {
+        state,
+        now,
+        new_id,
+        plan: Plan {
+            ranks: ingress::rank(state),
+            ..Plan::default()
+        },
+        touched: BTreeSet::new(),
+        service_id: "",
+        job_iteration: None,
+    };
+    for (service_id, at) in rest.waking(&news) {
+        round.service_id = service_id;
+        round.wake_at(at);
+    }
+    for (service_id, slots) in &services.0 {
+        round.service_id = service_id;
+        match state.services.get(*service_id) {
+            Some(service) => orchestrate::service(&mut round, service, slots),
+            None => orchestrate::remove_all(&mut round, slots),
+        }
+    }
+    let without_tasks = news
+        .services(state)
+        .into_iter()
+        .filter(|s| !services.0.contains_key(s.id.as_str()));
+    for service in without_tasks {
+        round.service_id = &service.id;
+        orchestrate::service(&mut round, service, &Slots::new());
+    }
+    moves::advance(&mut round);
+    restart::start_waiting(&mut round, &services);
+    enforce::enforce(
+        &mut round,
+        &services,
+        news.is_everywhere() || rest.have_nodes_changed(state),
+    );
+    rebalance::rebalance(&mut round, &services, failures, &rest.loads);
+    round.service_id = "";
+    gateway::connect(&mut round);
+    allocate(&mut round, &waiting);
+    schedule::schedule(&mut round, &waiting, failures, &rest.loads);
+    reap::reap(&mut round, &services);
+    round.plan.steps.truncate(MAX_ROUND);
+    round.plan
+}
+
+/// `news` says which services need planning. Returns the tasks of those services. Also returns every task that is waiting for an
+/// address or a node.
+fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
+    let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
+    let waiting = state.tasks.marked(By::Waiting).map(|task| &**task).collect();
+    for task in news.tasks(state) {
+        let slots = services.entry(&task.service_id).or_default();
+        slots.entry(place_of(task)).or_default().push(task);
+    }
+    for slot in services.values_mut().flat_map(|slots| slots.values_mut()) {
+        slot.sort_by_key(|t| (t.meta.created_at, &t.id));
+    }
+    (Services(services), waiting)
+}
+
+/// Allocates addresses for waiting tasks as soon as the tasks' networks have free addresses.
+fn allocate(round: &mut Round, waiting: &[&Task]) {
+    let is_new = |task: &&Task| task.status.state == TaskState::New as i32;
+    let waiting = waiting.iter().copied().filter(is_new);
+    let waiting: Vec<&Task> = waiting
+        .filter(|t| !round.touched.contains(t.id.as_str()))
+        .collect();
+    if waiting.is_empty() {
+        return;
+    }
+    let mut book = AddressBook::new(round.state, round.now);
+    for task in waiting {
+        let networks: Option<Vec<&Network>> = task
+            .networks
+            .iter()
+            .map(|n| round.state.networks.get(&n.network_id).map(|n| &**n))
+            .collect();
+        let Some(networks) = networks else { continue };
+        if book.has_room(networks.iter().copied()) {
+            for network in networks {
+                book.take(network);
+            }
+            round.step(TaskAction::Allocate(task.id.clone()));
+        }
+    }
+    let rested = round
+        .state
+        .resting
+        .values()
+        .filter(|rested| rested.is_held() && rested.until > round.now)
+        .map(|rested| rested.until)
+        .min();
+    if let Some(until) = rested {
+        round.wake_at(until);
+    }
+}

@@ -1,0 +1,47 @@
+//! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks that nothing else uses.
+//! `core/gateway.rs` selects the networks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::round::Round;
+use crate::address::AddressBook;
+use crate::gateway::{gateway, is_inhabited, routed};
+use crate::state::*;
+
+pub fn connect(round: &mut Round<'_, '_>) {
+    let state = round.state;
+    let Some(service) = gateway(state) else {
+        return;
+    };
+    let tasks = state.tasks.by(By::Service, &service.id);
+    let tasks: Vec<&Task> = tasks
+        .map(|task| &**task)
+        .filter(|task| is_wanted(task) && holds_addresses(task))
+        .collect();
+    let routed = routed(state);
+    let is_kept = |id: &str| {
+        state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_inhabited(state, id)
+    };
+    let mut kept = BTreeMap::new();
+    let mut book = None;
+    for task in tasks {
+        let own = task.networks.iter().map(|network| network.network_id.as_str());
+        let present: BTreeSet<&str> = own.clone().collect();
+        let missing = routed.difference(&present);
+        // Skip a network that has no free address. Otherwise every round would plan the same step.
+        let joined = missing.filter(|id| {
+            let book = book.get_or_insert_with(|| AddressBook::new(state, round.now));
+            let network = state.networks.get(**id);
+            network.is_some_and(|network| book.take(network).is_some())
+        });
+        let joined: Vec<String> = joined.map(ToString::to_string).collect();
+        let left = own.filter(|id| !*kept.entry(*id).or_insert_with(|| is_kept(id)));
+        let left: Vec<String> = left.map(str::to_string).collect();
+        if !joined.is_empty() || !left.is_empty() {
+            let id = task.id.clone();
+            round.step(TaskAction::Connect(ConnectTask { id, joined, left }));
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Takes each move of volumes through its phases, and decides when a move fails. `core/apply/moves.rs` stores the steps, and
+//! `agent/src/moves/` does the nodes' parts.
+//!
+//! | phase | what happens | ends when |
+//! |---|---|---|
+//! | waiting | nothing | the source has no earlier move under way |
+//! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
+//! | stopping | the tasks are replaced; the new tasks get no node (`bars` in `core/volumes.rs`) | no task is live on the source |
+//! | sending | the source sends the rest | the target has it all on disk and in place |
+//! | moved | the new tasks go to the target; the source retains its data | |
+//! | failed | the new tasks go to the source; the target removes its copy | |
+//!
+//! A fail-over begins in the phase `sending`, in which the target unpacks its copy.
+//!
+//! The planner keeps no memory, so a new leader goes on from the stored phase. This file also stops the tasks for a restore,
+//! replaces tasks whose data has left their node, and starts the recovery of volumes that have vanished.
+
+use skep_model::*;
+
+use super::round::Round;
+use super::slot;
+use crate::state::*;
+use crate::volume::local;
+use crate::volume::moves::Users;
+use crate::volume::records::decision::{Decision, decide};
+use crate::volume::records::group::Group;
+use crate::volume::records::lookup;
+use crate::volume::replication::failover::has_source;
+
+pub fn advance(round: &mut Round) {
+    let state = round.state;
+    for of in state.volume_moves.values().filter(|of| !of.phase().is_decided()) {
+        let (phase, error) = match failure(state, of) {
+            Some(error) => (Some(MovePhase::Failed), error),
+            None => (next(state, of), String::new()),
+        };
+        match phase {
+            Some(phase) => round.step(TaskAction::Move(AdvanceMove {
+                id: of.id.clone(),
+                phase: phase as i32,
+                error,
+            })),
+            None if of.phase() == MovePhase::Stopping => stop_tasks(round, &of.from, &of.volumes),
+            None => {}
+        }
+    }
+    for job in local::swaps(state) {
+        stop_tasks(round, &job.node_id, &job.volumes);
+    }
+    for record in state.volumes.marked(By::Moved) {
+        for node_id in record
+            .left
+            .iter()
+            .filter(|id| lookup::has_stray_task(state, record, id))
+        {
+            stop_tasks(round, node_id, std::slice::from_ref(&record.name));
+        }
+    }
+    // A volume that no task needs stays away: somebody may have pruned it to free the disk.
+    let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
+    for record in state.volumes.marked(By::Unavailable) {
+        if lookup::live_tasks(state, record).any(is_waiting)
+            && matches!(decide(&Group::of_volume(state, record)), Decision::Recover(_))
+        {
+            round.step(TaskAction::RecoverVolume(record.id.clone()));
+        }
+    }
+}
+
+fn next(state: &ClusterState, of: &VolumeMove) -> Option<MovePhase> {
+    let mut writers = local::writers(state, of);
+    let (is_over, next) = match of.phase() {
+        MovePhase::Waiting => (has_turn(state, of), MovePhase::Copying),
+        MovePhase::Copying => {
+            let has_caught_up = of.source.is_ready && of.target.is_ready && state.is_ready(&of.to);
+            // A job would lose its work if it were stopped.
+            let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
+            (is_over, MovePhase::Stopping)
+        }
+        MovePhase::Stopping => (writers.next().is_none(), MovePhase::Sending),
+        MovePhase::Sending => (of.target.is_complete && state.is_ready(&of.to), MovePhase::Moved),
+        MovePhase::Moved | MovePhase::Failed => return None,
+    };
+    is_over.then_some(next)
+}
+
+/// A source sends one move at a time, so that the last pass of each move has the disk and the network to itself.
+fn has_turn(state: &ClusterState, of: &VolumeMove) -> bool {
+    let all = state.volume_moves.values();
+    let open = all.filter(|other| other.from == of.from && !other.phase().is_decided());
+    let first = open.min_by_key(|other| {
+        (
+            other.phase() == MovePhase::Waiting,
+            other.meta.created_at,
+            &other.volumes,
+        )
+    });
+    first.is_some_and(|first| first.id == of.id)
+}
+
+/// Why the move cannot succeed any more.
+fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
+    for (id, status) in [(&of.to, &of.target), (&of.from, &of.source)] {
+        let name = state.name_of_node(id);
+        if !status.error.is_empty() {
+            return Some(format!("{name}: {}", status.error));
+        }
+        // Once the target has everything, the move no longer needs the source.
+        let is_needed = *id == of.to || !of.target.is_complete && of.recovery_point.is_none();
+        if is_needed && !state.may_run(id) {
+            return Some(format!("{name} is down"));
+        }
+    }
+    if of.recovery_point.is_some() && state.is_ready(&of.from) && has_source(state, &of.from, &of.volumes) {
+        return Some(format!(
+            "{} is back, and has newer data than the copy",
+            state.name_of_node(&of.from)
+        ));
+    }
+    if of.phase() == MovePhase::Waiting && !has_turn(state, of) {
+        return None;
+    }
+    let group = Users::on(state, &of.from).group(&of.volumes);
+    if let Some(added) = group.volumes.iter().find(|volume| !of.volumes.contains(volume)) {
+        return Some(format!("a service has changed, and now also needs {added}"));
+    }
+    let to = state.nodes.get(&of.to)?;
+    group
+        .failed_precondition()
+        .or_else(|| group.unschedulable_reason(to, &[]))
+}
+
+/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before the phase may finish.
+fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
+    let state = round.state;
+    for task in local::live_users(state, node_id, names)
+        .filter(|task| is_wanted(task) && task.job_iteration.is_none())
+    {
+        let service = state.services.get(&task.service_id);
+        let Some(service) = service.filter(|_| !round.touched.contains(task.id.as_str())) else {
+            continue;
+        };
+        let tasks = state.tasks.values().map(|other| &**other);
+        let slot: Vec<&Task> = tasks
+            .filter(|other| other.service_id == task.service_id && place_of(other) == place_of(task))
+            .collect();
+        round.desire(task, TaskState::Shutdown);
+        // A slot has two wanted tasks during an update with `start-first`. The slot needs only one new task.
+        let has_successor = |other: &&Task| {
+            is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
+        };
+        if !slot.iter().any(has_successor) {
+            round.create(slot::new_task(service, place_of(task), true));
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` each plan the tasks for one kind of service.
+//! `cron.rs` decides when a scheduled service runs. The code that all modes share is in `core/plan/slot.rs`.
+
+mod cron;
+mod global;
+mod jobs;
+mod replicated;
+
+use skep_model::*;
+
+use super::round::{Round, Slots};
+use super::slot::remove;
+
+pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
+    if let Some(status) = &service.cron {
+        return cron::service(round, service, status, slots);
+    }
+    match &service.spec.mode {
+        Some(ServiceMode::Global(_)) => global::service(round, service, slots),
+        Some(ServiceMode::ReplicatedJob(job)) => {
+            jobs::replicated(round, service, job, slots, &jobs::Part::newest(service));
+        }
+        Some(ServiceMode::GlobalJob(_)) => {
+            jobs::global(round, service, slots, &jobs::Part::newest(service));
+        }
+        Some(ServiceMode::Replicated(_)) | None => replicated::service(round, service, slots),
+    }
+}
+
+/// Removes all tasks of a service that has been removed.
+pub fn remove_all<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>) {
+    for slot in slots.values() {
+        remove(round, slot);
+    }
+}

@@ -1,0 +1,129 @@
+//! Starts the runs of services with a schedule (`skep.cron.schedule`), and records how each run ended. Decides which scheduled times
+//! are missed or skipped. A run works like a job: `jobs.rs` plans its tasks.
+//!
+//! A run may be planned more than once, even by different leaders. `apply` accepts only the first decision for each scheduled time.
+
+use skep_model::*;
+
+use super::jobs::{self, Part, Progress};
+use crate::cron::schedule::Due;
+use crate::cron::{self, Settings};
+use crate::plan::restart;
+use crate::plan::round::{Round, Slots};
+use crate::state::*;
+
+pub fn service<'a>(
+    round: &mut Round<'a, '_>,
+    service: &'a Service,
+    status: &'a CronStatus,
+    slots: &Slots<'a>,
+) {
+    let settings = cron::settings(&cron::swarm_labels(round.state), &service.spec.labels).ok();
+    let running: Vec<u64> = status.running().map(|run| run.iteration).collect();
+    let mut goes_on = strays(round, slots, &running);
+    for iteration in &running {
+        let others: Vec<u64> = running.iter().copied().filter(|i| i != iteration).collect();
+        let part = Part {
+            iteration: *iteration,
+            others: &others,
+        };
+        round.job_iteration = Some(*iteration);
+        let progress = match cron::job(&service.spec) {
+            Some(job) => jobs::replicated(round, service, &job, slots, &part),
+            None => jobs::global(round, service, slots, &part),
+        };
+        round.job_iteration = None;
+        if progress.is_over {
+            let step = ended(service, *iteration, &progress);
+            round.step(TaskAction::Run(step));
+        } else {
+            goes_on = true;
+        }
+    }
+    // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the error.
+    let Some(settings) = settings else { return };
+    if let Some(due) = settings.schedule.due(status.decided, round.now) {
+        decide(round, service, &settings, due, goes_on);
+    }
+    if let Some(next) = settings.schedule.next(status.decided, round.now) {
+        round.wake_at(next);
+    }
+}
+
+/// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a stray task would never end
+/// by itself, this function shuts it down. The other stray tasks may finish. Returns whether any of them is still running.
+fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
+    let mut any = false;
+    for task in slots.values().flatten().filter(|t| takes_place(t)) {
+        if task.job_iteration.is_some_and(|i| running.contains(&i)) {
+            continue;
+        }
+        let policy = task.spec.restart.as_ref().map(RestartPolicy::condition);
+        let ends = task.job_iteration.is_some() || policy == Some(RestartCondition::None);
+        if ends && restart::leaving(round, task).is_none() {
+            any = true;
+        } else {
+            round.desire(task, TaskState::Shutdown);
+        }
+    }
+    any
+}
+
+fn ended(service: &Service, iteration: u64, progress: &Progress) -> RunService {
+    let (state, text) = match progress.failed.as_slice() {
+        [] => (RunState::Complete, String::new()),
+        [one] => (RunState::Failed, reason(one).to_string()),
+        [first, ..] => {
+            let count = progress.failed.len();
+            (
+                RunState::Failed,
+                format!("{count} tasks failed: {}", reason(first)),
+            )
+        }
+    };
+    RunService {
+        service_id: service.id.clone(),
+        state: state as i32,
+        iteration,
+        text,
+        ..RunService::default()
+    }
+}
+
+fn reason(task: &Task) -> &str {
+    match task.status.err.as_str() {
+        "" => "its node was lost",
+        err => err,
+    }
+}
+
+/// Handles the scheduled times that are due. A run can start only for the newest time. Earlier times count as missed.
+fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, goes_on: bool) {
+    let step = |state: RunState, tick: Timestamp| RunService {
+        service_id: service.id.clone(),
+        state: state as i32,
+        tick,
+        concurrency: settings.concurrency as i32,
+        kept: settings.history,
+        ..RunService::default()
+    };
+    let missed = |first_tick: Timestamp, tick: Timestamp| RunService {
+        first_tick,
+        ..step(RunState::Missed, tick)
+    };
+    let is_late = round.now - due.newest > settings.deadline;
+    match due.earlier {
+        Some((first, _)) if is_late => {
+            round.step(TaskAction::Run(missed(first, due.newest)));
+            return;
+        }
+        Some((first, last)) => round.step(TaskAction::Run(missed(first, last))),
+        None => {}
+    }
+    let state = match settings.concurrency {
+        _ if is_late => RunState::Missed,
+        Concurrency::Forbid if goes_on => RunState::Skipped,
+        _ => RunState::Running,
+    };
+    round.step(TaskAction::Run(step(state, due.newest)));
+}

@@ -1,0 +1,110 @@
+//! Decides which nodes get a task of a service with `--mode global`. Global jobs are planned in `jobs.rs`.
+//!
+//! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm: swarmkit
+//! manager/orchestrator/global/global.go.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::dirty::is_up_to_date;
+use crate::plan::restart::{self, Leaving};
+use crate::plan::round::{Round, Slots, tasks_at};
+use crate::plan::slot::{self, Fate, fate, remove, replace, shut_down};
+use crate::plan::update::Update;
+use crate::state::*;
+use crate::{constraint, imported};
+
+pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
+    let nodes = fitting(round, service);
+    for (place, slot) in slots {
+        match place {
+            Place::Node(id) if nodes.contains_key(id) => {}
+            Place::Node(id) if round.state.nodes.contains_key(*id) => shut_down(round, slot),
+            // The node was removed from the swarm, so its tasks are removed too.
+            _ => remove(round, slot),
+        }
+    }
+    let mut fates = BTreeMap::new();
+    for id in nodes.keys() {
+        let place = Place::Node(id);
+        fates.insert(place, fate(round, service, tasks_at(slots, place)));
+    }
+    let mut update = Update::read(round, service, slots, &following(service, &nodes, &fates));
+    if update.stops(round) {
+        return;
+    }
+    for ((place, fate), node) in fates.into_iter().zip(nodes.into_values()) {
+        let slot = tasks_at(slots, place);
+        if let Fate::Kept(task) | Fate::Replaced(task, _) = fate {
+            slot::clear(round, slot, task);
+        }
+        let gets_no_task = is_paused(node) && !imported::is_pinned(round.state, service, place, round.now);
+        match fate {
+            Fate::Finished(task) => round.desire(task, TaskState::Shutdown),
+            Fate::Replaced(task, _) if gets_no_task => round.desire(task, TaskState::Shutdown),
+            _ if gets_no_task => {}
+            Fate::Kept(task) if missed_update(service, slot, task, node) => {
+                replace(round, service, slot, task, Leaving::Outdated, false)
+            }
+            Fate::Kept(_) => {}
+            Fate::Replaced(task, _) if update.takes(task) => {}
+            Fate::Replaced(task, leaving) => {
+                let by_update = update.is_due(round, slot, task);
+                replace(round, service, slot, task, leaving, by_update)
+            }
+            Fate::Dead => update.fill(round, slot, place),
+        }
+    }
+    update.go_on(round, slots);
+}
+
+/// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an existing task.
+fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
+    let meets = |node: &Node| meets_constraints(service, node);
+    let nodes = round.state.nodes.iter();
+    nodes
+        .filter(|(_, node)| !restart::is_lost(Some(node)) && meets(node))
+        .map(|(id, node)| (id.as_str(), &**node))
+        .collect()
+}
+
+/// Whether the node meets the service's constraints. The constraints' syntax was checked when the service was created.
+pub fn meets_constraints(service: &Service, node: &Node) -> bool {
+    let texts = service.spec.task.placement.as_ref();
+    let texts = texts.map_or(&[][..], |placement| &placement.constraints);
+    constraint::parse_all(texts).is_some_and(|all| constraint::all_met(&all, node))
+}
+
+fn is_paused(node: &Node) -> bool {
+    node.spec.availability() == Availability::Pause
+}
+
+/// Selects the nodes that take part in an update. A paused node with an outdated task keeps that task and does not take part. A paused
+/// node with an up-to-date task does take part, because that task may still have to start.
+fn following<'a>(
+    service: &Service,
+    nodes: &BTreeMap<&'a str, &'a Node>,
+    fates: &BTreeMap<Place<'a>, Fate<'a>>,
+) -> BTreeMap<Place<'a>, Fate<'a>> {
+    let follows = |node: &Node, fate: &Fate| match fate {
+        _ if !is_paused(node) => true,
+        Fate::Kept(task) => is_up_to_date(service, task, Some(node)),
+        _ => false,
+    };
+    let all = fates.iter().zip(nodes.values());
+    all.filter(|((_, fate), node)| follows(node, fate))
+        .map(|((place, fate), _)| (*place, *fate))
+        .collect()
+}
+
+/// Whether `task` missed an update because its node was paused. Such a task is replaced as soon as the node is active again. The
+/// replacement ignores the update's pace and does not change the update's status. Returns false if the slot has a newer, up-to-date
+/// task. In that case the node got the update, and `task` still runs only because the newer task failed.
+fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
+    let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
+    let is_current = |task: &Task| is_up_to_date(service, task, Some(node));
+    matches!(state, "completed" | "rollback_completed")
+        && !is_current(task)
+        && !slot.last().is_some_and(|newest| is_current(newest))
+}

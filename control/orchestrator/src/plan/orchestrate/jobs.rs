@@ -1,0 +1,192 @@
+//! Plans jobs (`--mode replicated-job` and `global-job`): decides how many tasks run at a time, and when a job is complete. Updating a
+//! job runs it again and removes the tasks of the earlier run. `cron.rs` starts jobs that have a schedule.
+//!
+//! Each run has an iteration number, and only tasks with that number belong to the run. In Swarm: swarmkit manager/orchestrator/jobs.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::global::meets_constraints;
+use crate::plan::restart::{self, Leaving};
+use crate::plan::round::{MAX_ROUND, Round, Slots, tasks_at};
+use crate::plan::slot::{fill, remove, replace, shut_down};
+use crate::state::*;
+
+/// Identifies which of a job's runs is being planned.
+pub struct Part<'s> {
+    pub iteration: u64,
+    /// The iteration numbers of the job's other active runs. This run must not use their slots or nodes.
+    pub others: &'s [u64],
+}
+
+impl Part<'_> {
+    /// The job's newest run. Use this for jobs that have only one run at a time.
+    pub fn newest(service: &Service) -> Part<'static> {
+        Part {
+            iteration: service.job.map_or(0, |job| job.iteration),
+            others: &[],
+        }
+    }
+
+    fn is_taken(&self, slot: &[&Task]) -> bool {
+        let other = |task: &&Task| task.job_iteration.is_some_and(|i| self.others.contains(&i));
+        slot.iter().any(other)
+    }
+}
+
+#[derive(Default)]
+pub struct Progress<'a> {
+    pub is_over: bool,
+    /// Tasks that failed and will not be restarted.
+    pub failed: Vec<&'a Task>,
+}
+
+/// The state of one slot (or one node of a global job) in the current run.
+enum Fate<'a> {
+    Runs,
+    /// The task failed or lost its node.
+    Replaced(&'a Task, Leaving),
+    /// The task has failed, and its restart policy does not allow a replacement.
+    Failed(&'a Task),
+    Completed,
+    /// The slot is empty, or all its tasks are no longer wanted.
+    Open,
+}
+
+fn fate<'a>(round: &Round, slot: &[&'a Task]) -> Fate<'a> {
+    if slot.iter().any(|t| is_completed(t)) {
+        return Fate::Completed;
+    }
+    if let Some(wanted) = slot.iter().rfind(|t| is_wanted(t)) {
+        return match restart::leaving(round, wanted) {
+            None => Fate::Runs,
+            Some(_) if !restart::is_restarted(wanted, slot) => Fate::Failed(wanted),
+            Some(leaving) => Fate::Replaced(wanted, leaving),
+        };
+    }
+    match slot.last() {
+        Some(task) if !restart::is_restarted(task, slot) => Fate::Failed(task),
+        _ => Fate::Open,
+    }
+}
+
+/// Returns the slot's tasks that belong to this run, and removes the tasks of earlier runs. In a replicated job, tasks that have ended
+/// stay as the slot's history. A global job keeps no history.
+fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -> Vec<&'a Task> {
+    let is_current = |task: &&Task| task.job_iteration == Some(part.iteration);
+    let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
+    let gone = |task: &&Task| task.preassigned || !has_ended(task);
+    let gone: Vec<&Task> = older.into_iter().filter(gone).collect();
+    remove(round, &gone);
+    current
+}
+
+/// Plans a replicated job. Each slot must complete one task, and at most `max_concurrent` tasks run at a time.
+pub fn replicated<'a>(
+    round: &mut Round<'a, '_>,
+    service: &'a Service,
+    job: &ReplicatedJob,
+    slots: &Slots<'a>,
+    part: &Part,
+) -> Progress<'a> {
+    let (mut running, mut over) = (0u64, 0u64);
+    let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
+    for (place, slot) in slots {
+        if part.is_taken(slot) {
+            taken.insert(*place);
+            continue;
+        }
+        let slot = of_iteration(round, part, slot);
+        match fate(round, &slot) {
+            Fate::Open => continue,
+            Fate::Completed => over += 1,
+            Fate::Failed(task) => {
+                round.desire(task, TaskState::Shutdown);
+                failed.push(task);
+                over += 1;
+            }
+            Fate::Replaced(task, leaving) => {
+                replace(round, service, &slot, task, leaving, false);
+                running += 1;
+            }
+            Fate::Runs => running += 1,
+        }
+        taken.insert(*place);
+    }
+    let open = job.total_completions.saturating_sub(over + running);
+    let mut missing = open.min(job.max_concurrent.saturating_sub(running));
+    // Jobs number their slots from 0. Replicated services that run on a schedule number their slots from 1.
+    let mut number = u64::from(!is_job(&service.spec));
+    while missing > 0 && round.plan.steps.len() < MAX_ROUND {
+        let place = Place::Slot(number);
+        if !taken.contains(&place) {
+            fill(round, service, tasks_at(slots, place), place, false);
+            missing -= 1;
+        }
+        number += 1;
+    }
+    Progress {
+        is_over: running == 0 && over >= job.total_completions,
+        failed,
+    }
+}
+
+/// Plans a global job. Every node that meets the constraints must complete one task, even if the node qualifies only later. The run is
+/// over when no node still needs a task, and at least one node has had a task.
+pub fn global<'a>(
+    round: &mut Round<'a, '_>,
+    service: &'a Service,
+    slots: &Slots<'a>,
+    part: &Part,
+) -> Progress<'a> {
+    let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
+    let mut goes_on = false;
+    for (place, slot) in slots {
+        let Place::Node(id) = place else {
+            continue;
+        };
+        let Some(node) = round.state.nodes.get(*id) else {
+            remove(round, slot);
+            continue;
+        };
+        if part.is_taken(slot) {
+            taken.insert(*place);
+            goes_on = true;
+            continue;
+        }
+        let slot = of_iteration(round, part, slot);
+        if restart::is_lost(Some(node)) {
+            shut_down(round, &slot);
+            continue;
+        }
+        match fate(round, &slot) {
+            Fate::Open => continue,
+            Fate::Runs => goes_on = true,
+            Fate::Completed => {}
+            Fate::Failed(task) => {
+                round.desire(task, TaskState::Shutdown);
+                failed.push(task);
+            }
+            Fate::Replaced(task, leaving) => {
+                replace(round, service, &slot, task, leaving, false);
+                goes_on = true;
+            }
+        }
+        taken.insert(*place);
+    }
+    for (id, node) in &round.state.nodes {
+        let place = Place::Node(id);
+        let takes = node.state() == NodeState::Ready
+            && node.spec.availability() == Availability::Active
+            && meets_constraints(service, node);
+        if takes && !taken.contains(&place) {
+            fill(round, service, tasks_at(slots, place), place, false);
+            goes_on = true;
+        }
+    }
+    Progress {
+        is_over: !goes_on && !taken.is_empty(),
+        failed,
+    }
+}

@@ -1,0 +1,119 @@
+//! Applies a service's restart policy. Decides whether an ended task is replaced (`--restart-condition`, `--restart-max-attempts`,
+//! `--restart-window`), and after what delay (`--restart-delay`). Also decides when tasks leave a node that is down or drained. A new
+//! task waits until the old task has stopped.
+//!
+//! In Swarm: swarmkit manager/orchestrator/restart/restart.go.
+
+use skep_model::*;
+
+use super::round::{Round, Services};
+use crate::defaults::RESTART_DELAY;
+use crate::state::*;
+
+/// The reason why a task must be replaced although its desired state says that it should run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Leaving {
+    /// The task failed, completed or was rejected. The restart delay applies.
+    Ended,
+    /// The task's node is down, drained or gone. The restart delay does not apply.
+    NodeLost,
+    /// The task is outdated because its node missed an update. The restart delay does not apply.
+    Outdated,
+}
+
+/// Returns the reason why the task must be replaced, or `None` if the task can stay.
+pub fn leaving(round: &Round, task: &Task) -> Option<Leaving> {
+    if !task.node_id.is_empty() && is_lost(round.node(task)) {
+        return Some(Leaving::NodeLost);
+    }
+    (has_ended(task) || is_evicted(task)).then_some(Leaving::Ended)
+}
+
+/// Whether the node is down, drained or removed, so that its tasks have to leave.
+pub fn is_lost(node: Option<&Node>) -> bool {
+    node.is_none_or(|n| n.state() == NodeState::Down || n.spec.availability() == Availability::Drain)
+}
+
+/// Whether the restart policy allows replacing `task`, the newest task in `slot`. A completed job task is never replaced.
+///
+/// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was drained, down or removed.
+/// Attempts are counted from the slot's history, separately for each version of the spec and each run of a job.
+pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
+    let policy = task.spec.restart.as_ref();
+    let completed = task.status.state == TaskState::Complete as i32;
+    match policy.map_or(RestartCondition::Any, RestartPolicy::condition) {
+        RestartCondition::None => return false,
+        RestartCondition::OnFailure if completed => return false,
+        _ if is_completed(task) => return false,
+        _ => {}
+    }
+    let max_attempts = policy.map_or(0, |p| p.max_attempts);
+    if max_attempts == 0 || !is_counted(task) {
+        return true;
+    }
+    let since = match policy.and_then(|p| p.window).unwrap_or(0) {
+        0 => 0,
+        window => task.failed_at.saturating_sub(window),
+    };
+    let restarted = slot
+        .iter()
+        .filter(|t| t.id != task.id && is_attempt(t, task) && t.failed_at > since);
+    (restarted.count() as u64) < max_attempts
+}
+
+/// Whether `task` counts as an earlier restart attempt for `other`. For that, `task` must have failed with the same spec and job run.
+pub fn is_attempt(task: &Task, other: &Task) -> bool {
+    let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
+    is_same && is_counted(task)
+}
+
+/// Whether the task has failed in a way that uses up an attempt. Failures in the start-up period of an imported service do not.
+fn is_counted(task: &Task) -> bool {
+    task.failed_at != 0 && task.failed_at >= task.startup_until
+}
+
+/// The earliest time at which the task's replacement may start, or 0 if it may start at once.
+pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timestamp {
+    let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
+    match (leaving, delay.unwrap_or(RESTART_DELAY)) {
+        (Leaving::NodeLost | Leaving::Outdated, _) | (Leaving::Ended, 0) => 0,
+        (Leaving::Ended, delay) => round.now.saturating_add(delay),
+    }
+}
+
+/// Whether the task ended while it was still waiting for its own restart delay, for example because its image is missing. Its
+/// replacement is created only after that delay. Otherwise the slot would be retried without any pause.
+pub fn is_delayed(round: &Round, task: &Task, leaving: Leaving) -> bool {
+    leaving == Leaving::Ended
+        && task.desired_state == TaskState::Ready as i32
+        && task.start_not_before > round.now
+}
+
+/// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the old task has stopped.
+pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
+    slot.iter()
+        .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
+}
+
+/// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired state becomes RUNNING, or
+/// COMPLETE for a job.
+pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
+    for (service_id, slot) in services.slots() {
+        round.service_id = service_id;
+        for task in slot.iter().filter(|t| t.desired_state == TaskState::Ready as i32) {
+            if round.touched.contains(task.id.as_str()) {
+                continue;
+            }
+            if task.start_not_before > round.now {
+                round.wake_at(task.start_not_before);
+            } else if !is_blocked(round, slot) {
+                let goal = if task.job_iteration.is_some() {
+                    TaskState::Complete
+                } else {
+                    TaskState::Running
+                };
+                round.desire(task, goal);
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The data that all planners share in one planning round: the tasks of each service, and the plan that is being built.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use crate::state::*;
+
+/// The maximum number of steps in one Raft log entry.
+const MAX_STEPS: usize = 2048;
+/// The maximum number of steps in one round. A longer plan would go stale while it is being committed.
+pub const MAX_ROUND: usize = 8 * MAX_STEPS;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    pub steps: Vec<TaskStep>,
+    /// The new lists of owners and observers for each ingress address whose ranking has changed.
+    pub ranks: Vec<IngressRank>,
+    /// The time at which the leader must plan again even if the state does not change. For example, this is when a restart delay ends,
+    /// or when the address of a lost task becomes free.
+    pub wake_at: Option<Timestamp>,
+    /// The time at which each service must be planned again. Services that need no wake-up are absent.
+    pub(super) wakes: BTreeMap<String, Timestamp>,
+}
+
+impl Plan {
+    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of ingress addresses come first,
+    /// so that a drained node loses its ingress addresses before its tasks.
+    pub fn changes(&self) -> Vec<Change> {
+        let ranks = (!self.ranks.is_empty()).then(|| {
+            Change::RankIngressAddresses(RankIngressAddresses {
+                ranks: self.ranks.clone(),
+            })
+        });
+        let steps = self.steps.chunks(MAX_STEPS).map(|steps| {
+            Change::PlanTasks(PlanTasks {
+                steps: steps.to_vec(),
+            })
+        });
+        ranks.into_iter().chain(steps).collect()
+    }
+}
+
+/// The tasks in each slot of a service (on each node, for a global service), oldest first.
+pub type Slots<'a> = BTreeMap<Place<'a>, Vec<&'a Task>>;
+
+pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, place: Place<'a>) -> &'s [&'a Task] {
+    slots.get(&place).map_or(&[], Vec::as_slice)
+}
+
+/// All tasks, grouped by service id and then by slot or node.
+pub struct Services<'a>(pub BTreeMap<&'a str, Slots<'a>>);
+
+impl<'a> Services<'a> {
+    pub fn slots(&self) -> impl Iterator<Item = (&'a str, &Vec<&'a Task>)> {
+        self.0
+            .iter()
+            .flat_map(|(id, slots)| slots.values().map(|slot| (*id, slot)))
+    }
+}
+
+pub struct Round<'a, 'n> {
+    pub state: &'a ClusterState,
+    pub now: Timestamp,
+    pub new_id: &'n mut dyn FnMut() -> String,
+    pub plan: Plan,
+    /// The ids of tasks that this round's plan already changes. Their records in `state` are out of date.
+    pub touched: BTreeSet<&'a str>,
+    /// The id of the service that is being planned. It is empty while a planner works on all services at once.
+    pub service_id: &'a str,
+    /// The iteration number of the run that is being planned. It is set only if the service has several runs at a time.
+    pub job_iteration: Option<u64>,
+}
+
+impl<'a> Round<'a, '_> {
+    pub fn step(&mut self, action: TaskAction) {
+        self.plan.steps.push(TaskStep { action: Some(action) });
+    }
+
+    pub fn desire(&mut self, task: &'a Task, desired: TaskState) {
+        if task.desired_state < desired as i32 {
+            self.touched.insert(&task.id);
+            self.step(TaskAction::Desire(DesireTask {
+                id: task.id.clone(),
+                desired_state: desired as i32,
+            }));
+        }
+    }
+
+    /// Adds a step that creates the task. Fills in a new task id and the iteration number of the current run.
+    pub fn create(&mut self, task: CreateTask) {
+        let id = (self.new_id)();
+        let job_iteration = self.job_iteration;
+        self.step(TaskAction::Create(CreateTask {
+            id,
+            job_iteration,
+            ..task
+        }));
+    }
+
+    pub fn wake_at(&mut self, when: Timestamp) {
+        let soonest = self.plan.wake_at.map_or(when, |known| known.min(when));
+        self.plan.wake_at = Some(soonest);
+        if !self.service_id.is_empty() {
+            let known = self.plan.wakes.entry(self.service_id.to_string());
+            known.and_modify(|at| *at = when.min(*at)).or_insert(when);
+        }
+    }
+
+    pub fn node(&self, task: &Task) -> Option<&'a Node> {
+        self.state.nodes.get(&task.node_id).map(|n| &**n)
+    }
+}

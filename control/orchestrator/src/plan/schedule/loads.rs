@@ -1,0 +1,102 @@
+//! Keeps the load of every node (`room.rs`) from one planning round to the next, and orders the nodes by their number of tasks.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::room::{Load, Room, reserved};
+use crate::shared_map::{Key, Prefix, SharedMap};
+use crate::state::*;
+use crate::volume::local::is_live;
+
+/// The loads of all nodes in one state. The methods that return rooms must be given that state. A clone takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct Loads {
+    nodes: Records<Node>,
+    tasks: Records<Task>,
+    loads: Records<Load>,
+    /// [`Load::tasks`] and the id of each node.
+    order: SharedMap<(usize, String), ()>,
+}
+
+impl Key for (usize, String) {
+    fn prefix(&self) -> Prefix {
+        (self.0 as u64, self.1.prefix().0)
+    }
+}
+
+impl Loads {
+    /// The loads in a later state. Reads only the tasks that have changed, and the tasks of nodes that have changed.
+    pub fn after(&self, state: &ClusterState) -> Loads {
+        let mut next = Loads {
+            nodes: state.nodes.clone(),
+            tasks: Records::clone(&state.tasks),
+            ..self.clone()
+        };
+        let mut uncounted: BTreeSet<&String> =
+            self.nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
+        for (_, old, new) in self.tasks.changes_to(&state.tasks) {
+            let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
+            if old.zip(new).is_some_and(|(old, new)| weighs_the_same(old, new)) {
+                continue;
+            }
+            if let Some(task) = old
+                && let Some(mut room) = next.room(state, &task.node_id)
+            {
+                uncounted.extend((!room.subtract(task)).then_some(&task.node_id));
+                next.put(&room);
+            }
+            if let Some(task) = new
+                && let Some(mut room) = next.room(state, &task.node_id)
+            {
+                room.add(task, &task.generic);
+                next.put(&room);
+            }
+        }
+        for id in uncounted {
+            if let Some(room) = Room::of(state, id) {
+                next.put(&room);
+            } else if let Some(load) = next.loads.remove(id) {
+                next.order.remove(&(load.tasks, id.clone()));
+            }
+        }
+        next
+    }
+
+    /// Stores the new load of the room's node.
+    pub fn put(&mut self, room: &Room) {
+        let id = &room.node.id;
+        match self.loads.insert(id.clone(), room.load.clone()) {
+            Some(old) if old.tasks == room.tasks => return,
+            Some(old) => self.order.remove(&(old.tasks, id.clone())),
+            None => None,
+        };
+        self.order.insert((room.tasks, id.clone()), ());
+    }
+
+    /// `None` if the state has no such node.
+    pub fn room<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<Room<'a>> {
+        Some(Room {
+            load: self.loads.get(node_id)?.clone(),
+            node: state.nodes.get(node_id)?,
+        })
+    }
+
+    /// The room of every node, ordered by node id.
+    pub fn rooms<'a>(&self, state: &'a ClusterState) -> Vec<Room<'a>> {
+        let pairs = state.nodes.values().zip(self.loads.values().cloned());
+        pairs.map(|(node, load)| Room { node, load }).collect()
+    }
+
+    /// The room of every node, ordered by the number of tasks and then by node id.
+    pub fn emptiest_first<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = Room<'a>> {
+        self.order.keys().filter_map(|(_, id)| self.room(state, id))
+    }
+}
+
+/// Whether two versions of a task are the same for [`Room::add`]. Most changes of a task only change its status.
+fn weighs_the_same(old: &Task, new: &Task) -> bool {
+    (&old.node_id, &old.service_id, &old.generic, &old.ports)
+        == (&new.node_id, &new.service_id, &new.generic, &new.ports)
+        && (is_wanted(old), reserved(&old.spec)) == (is_wanted(new), reserved(&new.spec))
+}

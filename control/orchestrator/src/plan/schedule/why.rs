@@ -1,0 +1,207 @@
+//! Explains in full sentences why a node cannot take a task, and what the user can do about it. The rules come from `ask.rs`. Unlike
+//! the scheduler, which stops at the first reason, this file lists all reasons.
+
+use skep_model::*;
+
+use super::ask::{Ask, Filter};
+use super::room::{Room, generic, host_ports, reserved, rooms};
+use crate::constraint;
+use crate::failures::FailureMemory;
+use crate::placement::AFFINITY_LABEL;
+use crate::state::*;
+use crate::volume::records::placement::DataPlacement;
+
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Answer {
+    pub node: String,
+    /// The reasons why the node cannot take the task. The list is empty if the node can take it.
+    pub reasons: Vec<Reason>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Reason {
+    pub text: String,
+    /// A command or an instruction with which the user can fix the problem.
+    pub remedy: String,
+}
+
+fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
+    Reason {
+        text: text.into(),
+        remedy: remedy.into(),
+    }
+}
+
+/// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as they are easiest to fix.
+pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer> {
+    let memory = FailureMemory::default();
+    let failures = memory.by_version(now);
+    let ask = Ask::new(state, task, &failures);
+    let pin = ask.pin(task);
+    let rooms = rooms(state);
+    // If the task was made for one node, only that node is checked.
+    let asked = rooms.iter().filter(|room| !room.node.has_left);
+    let asked = asked.filter(|room| !task.preassigned || pin == Some(&room.node.id));
+    let mut asked: Vec<&Room> = asked.collect();
+    asked.sort_by_key(|room| pin.is_some_and(|pin| pin != room.node.id));
+    let mut answers: Vec<Answer> = asked
+        .into_iter()
+        .map(|room| Answer {
+            node: node_name(room.node).to_string(),
+            reasons: match pin.filter(|pin| *pin != room.node.id) {
+                Some(pin) => vec![belongs(state, pin)],
+                None => ask
+                    .lacks(room)
+                    .map(|filter| why(state, task, room, filter))
+                    .collect(),
+            },
+        })
+        .collect();
+    answers.sort_by_key(|answer| answer.reasons.len());
+    answers
+}
+
+fn belongs(state: &ClusterState, pin: &str) -> Reason {
+    let name = state.name_of_node(pin);
+    let keep = match state.may_run(pin) {
+        true => format!("let the task run on {name}, take the data along with 'skep volume move'"),
+        false => format!("bring {name} back"),
+    };
+    reason(
+        format!("the data of the task's local volumes is on {name}"),
+        format!("{keep}, or give the service the label {AFFINITY_LABEL}=false"),
+    )
+}
+
+/// Explains why the node fails this filter.
+pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Reason {
+    let node = room.node;
+    let name = node_name(node);
+    let service = &task.service.name;
+    let placement = task.spec.placement.as_ref();
+    match filter {
+        Filter::Ready => unavailable(node),
+        Filter::Reach => reason(
+            "overlay networks do not work between it and most other nodes",
+            format!("run skep doctor on {name}"),
+        ),
+        Filter::Resources => reason(
+            lacking(task, room),
+            format!(
+                "add a node, or ask for less: docker service update --reserve-memory or --reserve-cpu {service}"
+            ),
+        ),
+        Filter::Plugin => reason(
+            "it lacks the plugin of a volume or log driver",
+            format!("docker plugin install on {name}"),
+        ),
+        Filter::Constraint => {
+            let texts = placement.map_or(&[][..], |p| &p.constraints);
+            let (text, has) = constraint::unmet(texts, node).unwrap_or_default();
+            let has = if has.is_empty() { "nothing" } else { has };
+            let key = text.split(['=', '!']).next().unwrap_or_default().trim();
+            let remedy = match key.strip_prefix("node.labels.") {
+                Some(label) => format!("docker node update --label-add {label}=VALUE {name}"),
+                None => format!("docker service update --constraint-rm '{text}' {service}"),
+            };
+            reason(format!("it does not meet {text}: it has {has} there"), remedy)
+        }
+        Filter::Platform => {
+            let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
+            let own = platform.map_or("unknown", |platform| &platform.architecture);
+            reason(
+                format!("the image is not made for its platform, {own}"),
+                "build the image for this platform too",
+            )
+        }
+        Filter::HostPort => taken_port(state, task, node),
+        Filter::MaxReplicas => {
+            let most = placement.map_or(0, |p| p.max_replicas);
+            reason(
+                format!("it has as many tasks of the service as it may, {most}"),
+                format!(
+                    "docker service update --replicas-max-per-node {} {service}",
+                    most + 1
+                ),
+            )
+        }
+        Filter::Move => {
+            let data = DataPlacement::of(state, task);
+            let bar = data.bars.into_iter().find(|bar| bar.node_id == node.id);
+            match data.blocked {
+                Some(text) => reason(text, "skep status"),
+                None => reason(bar.map(|bar| bar.text).unwrap_or_default(), "skep volume ls"),
+            }
+        }
+        Filter::Volume => reason("it lacks the data of the task's local volumes", ""),
+    }
+}
+
+fn unavailable(node: &Node) -> Reason {
+    let name = node_name(node);
+    match (node.state(), node.spec.availability()) {
+        (NodeState::Down | NodeState::Disconnected, _) => reason(
+            "it is down",
+            format!("start it again, or remove it: docker node rm {name}"),
+        ),
+        (NodeState::Unknown, _) if node.message.is_empty() => {
+            reason("it has not reported yet", format!("run skep status on {name}"))
+        }
+        (NodeState::Unknown, _) => reason(
+            format!("it cannot work: {}", node.message),
+            format!("run skep doctor on {name}"),
+        ),
+        (NodeState::Ready, availability) => reason(
+            match availability {
+                Availability::Drain => "it is drained",
+                _ => "it is paused",
+            },
+            format!("docker node update --availability active {name}"),
+        ),
+    }
+}
+
+/// Lists the task's reservations for which the node has too few resources.
+fn lacking(task: &Task, room: &Room) -> String {
+    let (nano_cpus, memory) = reserved(&task.spec);
+    let cpus = |nano: i64| format!("{:.2}", nano.max(0) as f64 / 1e9);
+    let mebibytes = |bytes: i64| bytes.max(0) >> 20;
+    let mut texts = Vec::new();
+    if nano_cpus > room.nano_cpus {
+        texts.push(format!(
+            "{} CPUs, and has {} left",
+            cpus(nano_cpus),
+            cpus(room.nano_cpus)
+        ));
+    }
+    if memory > room.memory {
+        texts.push(format!(
+            "{} MiB, and has {} left",
+            mebibytes(memory),
+            mebibytes(room.memory)
+        ));
+    }
+    if !room.generic.has_enough(generic(&task.spec)) {
+        let kinds = generic(&task.spec).iter().map(|asked| asked.kind.as_str());
+        let kinds: Vec<&str> = kinds.collect();
+        texts.push(format!("{}, and has too few left", kinds.join(" and ")));
+    }
+    format!("it is asked for {}", texts.join("; for "))
+}
+
+/// Builds the reason for a host port conflict. The text names the service that already uses the port.
+fn taken_port(state: &ClusterState, task: &Task, node: &Node) -> Reason {
+    let on_node = state.tasks.values();
+    let mut on_node =
+        on_node.filter(|other| other.node_id == node.id && is_assigned(other) && !has_ended(other));
+    let asked: Vec<(i32, u32)> = host_ports(task).collect();
+    let holder = on_node.find_map(|other| {
+        let port = host_ports(other).find(|port| asked.contains(port))?;
+        Some((other.service.name.as_str(), port.1))
+    });
+    let (service, port) = holder.unwrap_or_default();
+    reason(
+        format!("its port {port} is taken by a task of {service}"),
+        "publish another port, or add a node",
+    )
+}

@@ -1,0 +1,262 @@
+//! Updates a service. Decides how many tasks are replaced at a time (`--update-parallelism`), and how long to wait between batches
+//! (`--update-delay`). `update/outcome.rs` handles failures, pause and rollback. `update/order.rs` handles `--update-order`.
+//!
+//! In Swarm: swarmkit manager/orchestrator/update/updater.go.
+//!
+//! A *place* is a slot, or a node for a global service. The planner keeps no memory between rounds. Instead, each task records which
+//! update created it, when it ran and how it ended. The service records when the update began and how many places needed a new task.
+//!
+//! Updates follow these rules, which `core/tests/updates.rs` tries to break:
+//! - The first task that a place gets during an update is its *new task*. The update, the restart policy or a drain may create it.
+//!   If that task's node is lost within the monitor time, the place's next task becomes the new task.
+//! - While `parallelism` places are waiting for their new task to run or fail, the update does not empty another place.
+//! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
+//! - The update is complete when the monitor time has passed for every new task.
+
+mod order;
+mod outcome;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::restart;
+use super::round::{Round, Slots, tasks_at};
+use super::slot::{self, Fate};
+use crate::dirty::is_up_to_date;
+use crate::rollout;
+use crate::state::*;
+
+/// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
+const AFTER_DELAY: Nanos = 1_000_000_000;
+
+/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The update waits
+/// because the tables of published ports have room for only one draining task. A second draining task would lose its recent
+/// connections.
+const DRAINING: Nanos = 5_000_000_000;
+
+/// The state of a service's update during one planning round. The planner builds this struct even if no update is under way.
+pub struct Update<'a> {
+    service: &'a Service,
+    config: UpdateConfig,
+    /// The number that identifies the update, or 0 if the update has not begun.
+    number: u64,
+    /// The number of slots (nodes, for a global service) that needed a new task when the update began.
+    places: u64,
+    /// The tasks that were created as part of this update.
+    made: Vec<&'a Task>,
+    /// The current tasks of the slots that still need a new task. Slots without a running task come first, because replacing them
+    /// causes no downtime.
+    open: Vec<&'a Task>,
+    /// New tasks that have not run yet.
+    waiting: Vec<&'a Task>,
+    /// With `start-first`, the old tasks that were replaced and have not ended yet.
+    draining: Vec<&'a Task>,
+    /// The number of slots whose task is being replaced now. These slots count against `--update-parallelism`.
+    under_way: usize,
+    /// Ids of the tasks in `open` that are replaced in this round.
+    taken: BTreeSet<&'a str>,
+}
+
+impl<'a> Update<'a> {
+    /// Reads the update's progress from the service and its tasks. `fates` lists the slots or nodes that take part in the update.
+    pub fn read(
+        round: &Round<'a, '_>,
+        service: &'a Service,
+        slots: &Slots<'a>,
+        fates: &BTreeMap<Place<'a>, Fate<'a>>,
+    ) -> Update<'a> {
+        let progress = service.update_progress.unwrap_or_default();
+        let mut update = Update {
+            service,
+            config: rollout::config(service),
+            number: progress.number,
+            places: progress.slots,
+            made: Vec::new(),
+            open: Vec::new(),
+            waiting: Vec::new(),
+            draining: Vec::new(),
+            under_way: 0,
+            taken: BTreeSet::new(),
+        };
+        if !update.may_go_on() {
+            return update;
+        }
+        let tasks = slots.values().flatten().copied();
+        update.made = tasks.clone().filter(|t| update.is_new(t)).collect();
+        if update.config.order() == UpdateOrder::StartFirst {
+            let ends = |task: &&Task| task.withdrawn_at != 0 && !has_ended(task);
+            update.draining = tasks.filter(ends).collect();
+        }
+        for (place, fate) in fates {
+            let Some(task) = fate.task() else { continue };
+            let slot = tasks_at(slots, *place);
+            if update.is_due(round, slot, task) {
+                update.open.push(task);
+            } else if matches!(fate, Fate::Kept(_) | Fate::Replaced(..)) && is_awaited(slot, task) {
+                update.waiting.push(task);
+            }
+        }
+        // Even if a slot's current task is not running yet, an older task in the slot may still be serving.
+        let is_served = |place| tasks_at(slots, place).iter().any(|t| slot::serves(round, t));
+        update.open.sort_by_key(|t| (is_served(place_of(t)), place_of(t)));
+        update
+    }
+
+    /// Whether an update may make progress. A paused update resumes only when the spec changes again. A completed update does not
+    /// retry the slots that it gave up.
+    fn may_go_on(&self) -> bool {
+        let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
+        matches!(state, "" | "updating" | "rollback_started")
+    }
+
+    fn is_new(&self, task: &Task) -> bool {
+        self.number != 0 && task.update == self.number
+    }
+
+    /// Whether this update still has to create a task in the slot. That includes a slot that lost its new task within the monitor
+    /// time. `task` is the slot's current task, or the slot's newest task if the slot is vacant.
+    pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
+        if !self.may_go_on() {
+            return false;
+        }
+        match slot.iter().rfind(|t| self.is_new(t)) {
+            Some(new) => self.is_lost(round, new),
+            None => {
+                task.desired_state < TaskState::Remove as i32
+                    && !is_up_to_date(self.service, task, round.node(task))
+            }
+        }
+    }
+
+    /// Whether a task of this update had to stop before its monitor time was over, although the task had not failed.
+    fn is_lost(&self, round: &Round, new: &Task) -> bool {
+        let left_at = match restart::leaving(round, new) {
+            _ if !is_wanted(new) => new.left_at,
+            Some(_) => round.now,
+            None => return false,
+        };
+        let watched_until = new.ran_at.saturating_add(rollout::monitor(&self.config));
+        new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
+    }
+
+    /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or rolled back. In that case
+    /// the service has changed, so its tasks are planned in the next round. Call this before creating any task, so that new tasks
+    /// count as part of the update.
+    pub fn stops(&mut self, round: &mut Round<'a, '_>) -> bool {
+        if !self.may_go_on() || self.number == 0 && self.open.is_empty() {
+            return false;
+        }
+        if self.number == 0 {
+            self.places = self.open.len() as u64;
+            outcome::begin(round, self.service, self.places);
+        }
+        let failed = outcome::failed(&self.config, &self.made, self.places);
+        if outcome::stop(round, self.service, failed, &self.waiting) {
+            return true;
+        }
+        let waiting = self.waiting.iter().map(|task| place_of(task));
+        let mut places: BTreeSet<Place> = waiting.collect();
+        places.extend(self.resting(round));
+        places.extend(self.draining(round));
+        self.under_way = places.len();
+        let parallelism = match usize::try_from(self.config.parallelism) {
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(number) => number,
+        };
+        let free = parallelism.saturating_sub(self.under_way);
+        self.taken = self.open.iter().take(free).map(|t| t.id.as_str()).collect();
+        false
+    }
+
+    /// Returns the slots in which `--update-delay` has not passed yet. The delay begins when the slot's new task first runs or fails.
+    fn resting(&self, round: &mut Round) -> Vec<Place<'a>> {
+        let mut resting = Vec::new();
+        for task in &self.made {
+            let until = came_up(task).saturating_add(self.config.delay);
+            if came_up(task) != 0 && until > round.now {
+                round.wake_at(until);
+                resting.push(place_of(task));
+            }
+        }
+        resting
+    }
+
+    /// Returns the slots whose old task is still draining its connections.
+    fn draining(&self, round: &mut Round) -> Vec<Place<'a>> {
+        let patience = rollout::drain(&self.service.spec).min(DRAINING);
+        let mut draining = Vec::new();
+        for task in &self.draining {
+            let until = task.left_at.saturating_add(patience);
+            if until > round.now {
+                round.wake_at(until);
+                draining.push(place_of(task));
+            }
+        }
+        draining
+    }
+
+    /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the created task.
+    pub fn fill(&self, round: &mut Round, slot: &[&Task], place: Place) {
+        let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
+        slot::fill(round, self.service, slot, place, by_update);
+    }
+
+    /// Whether [`Update::go_on`] replaces the task.
+    pub fn takes(&self, task: &Task) -> bool {
+        self.taken.contains(task.id.as_str())
+    }
+
+    /// Replaces the next batch of tasks. Marks the update as complete when nothing is left to do.
+    pub fn go_on(&self, round: &mut Round<'a, '_>, slots: &Slots<'a>) {
+        if !self.may_go_on() {
+            return;
+        }
+        for task in self.open.iter().filter(|t| self.takes(t)) {
+            let slot = tasks_at(slots, place_of(task));
+            match self.config.order() {
+                UpdateOrder::StartFirst => order::start_first(round, self.service, slot, task),
+                UpdateOrder::StopFirst => order::stop_first(round, self.service, slot, task),
+            }
+        }
+        let has_begun = self.number != 0 || outcome::is_rollback(self.service);
+        if has_begun && self.open.is_empty() && self.under_way == 0 && self.is_over(round) {
+            outcome::complete(round, self.service);
+        }
+    }
+
+    /// Whether the update's last new task has been monitored for long enough.
+    fn is_over(&self, round: &mut Round) -> bool {
+        let Some(last) = self.made.iter().map(|t| came_up(t)).max() else {
+            return true;
+        };
+        let monitor = rollout::monitor(&self.config);
+        let watched = if self.config.delay >= monitor {
+            self.config.delay.saturating_add(AFTER_DELAY)
+        } else {
+            monitor
+        };
+        let until = last.saturating_add(watched);
+        if until > round.now {
+            round.wake_at(until);
+        }
+        until <= round.now
+    }
+}
+
+/// Whether an update has stopped the slot's old task, and the slot is still waiting for a task to come up. An earlier update counts
+/// too. Also true if an updated task was lost with its node, and `task` replaces that task.
+fn is_awaited(slot: &[&Task], task: &Task) -> bool {
+    let newest = slot.iter().rfind(|t| t.update != 0);
+    came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
+}
+
+/// The time at which the task first ran. If the task failed without running, this is the time of the failure. From the returned time
+/// on, the update counts the task's slot as replaced. Returns 0 if the task has neither run nor failed.
+fn came_up(task: &Task) -> Timestamp {
+    if task.ran_at != 0 {
+        task.ran_at
+    } else {
+        task.failed_at
+    }
+}

@@ -1,0 +1,132 @@
+//! Decides whether an update has failed, and then pauses it or rolls it back. An update fails if too many tasks fail
+//! (`--update-monitor`, `--update-max-failure-ratio`), or if a task does not start in time. The update's status texts are also here.
+
+use skep_model::*;
+
+use crate::plan::round::Round;
+use crate::rollout;
+
+fn say(round: &mut Round, service: &Service, status: UpdateStatus, step: SetUpdateStatus) {
+    round.step(TaskAction::UpdateStatus(SetUpdateStatus {
+        service_id: service.id.clone(),
+        version: service.meta.version,
+        status: Some(status),
+        ..step
+    }));
+}
+
+pub fn is_rollback(service: &Service) -> bool {
+    service
+        .update_status
+        .as_ref()
+        .is_some_and(|s| s.state == "rollback_started")
+}
+
+fn started_at(service: &Service) -> Option<Timestamp> {
+    service.update_status.as_ref().and_then(|s| s.started_at)
+}
+
+/// Records the beginning of an update. A rollback keeps the status that it already has.
+pub fn begin(round: &mut Round, service: &Service, places: u64) {
+    let fresh = UpdateStatus {
+        state: "updating".to_string(),
+        started_at: Some(round.now),
+        completed_at: None,
+        message: "update in progress".to_string(),
+    };
+    let status = service.update_status.clone().unwrap_or(fresh);
+    let step = SetUpdateStatus {
+        begins: Some(places),
+        ..Default::default()
+    };
+    say(round, service, status, step);
+}
+
+pub fn complete(round: &mut Round, service: &Service) {
+    let (state, message) = if is_rollback(service) {
+        ("rollback_completed", "rollback completed")
+    } else {
+        ("completed", "update completed")
+    };
+    let status = UpdateStatus {
+        state: state.to_string(),
+        started_at: started_at(service),
+        completed_at: Some(round.now),
+        message: message.to_string(),
+    };
+    say(round, service, status, SetUpdateStatus::default());
+}
+
+/// Pauses the update or rolls it back if a task has [`failed`], or if a `waiting` task takes too long to start. Returns whether the
+/// update was stopped.
+pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
+    let action = rollout::config(service).failure_action();
+    if action != FailureAction::Continue
+        && let Some(task) = failed
+    {
+        let why = format!("due to failure or early termination of task {}", task.id);
+        end(round, service, action, &why);
+        return true;
+    }
+    let deadline = rollout::deadline(service);
+    for task in waiting {
+        let until = task.meta.created_at.saturating_add(deadline);
+        if until > round.now {
+            round.wake_at(until);
+            continue;
+        }
+        let status = &task.status;
+        let reason = if status.err.is_empty() {
+            &status.message
+        } else {
+            &status.err
+        };
+        let why = format!(
+            "because task {} does not run after {} s: {reason}",
+            task.id,
+            deadline / 1_000_000_000
+        );
+        end(round, service, action, &why);
+        return true;
+    }
+    false
+}
+
+/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `made` lists the update's new tasks, and
+/// `places` is the number of tasks to replace.
+pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
+    let monitor = rollout::monitor(config);
+    let counts = |task: &&&Task| {
+        let early = task.ran_at == 0 || task.failed_at.saturating_sub(task.ran_at) <= monitor;
+        task.failed_at != 0 && early
+    };
+    let failures: Vec<&'a Task> = made.iter().filter(counts).copied().collect();
+    let ratio = failures.len() as f32 / places.max(1) as f32;
+    if ratio <= config.max_failure_ratio {
+        return None;
+    }
+    failures.into_iter().max_by_key(|t| (t.failed_at, &t.id))
+}
+
+/// Pauses the update or rolls it back. A failed rollback is always paused.
+fn end(round: &mut Round, service: &Service, action: FailureAction, why: &str) {
+    let turns_back = action == FailureAction::Rollback;
+    let (state, message) = match (is_rollback(service), turns_back) {
+        (false, true) => ("rollback_started", format!("update rolled back {why}")),
+        (false, false) => ("paused", format!("update paused {why}")),
+        (true, true) => ("rollback_paused", format!("rollback paused {why}")),
+        // The text says "update" although this is a rollback, because swarmkit does the same.
+        (true, false) => ("rollback_paused", format!("update paused {why}")),
+    };
+    let status = UpdateStatus {
+        state: state.to_string(),
+        started_at: started_at(service),
+        completed_at: None,
+        message,
+    };
+    let step = SetUpdateStatus {
+        rollback: turns_back && !is_rollback(service),
+        ..Default::default()
+    };
+    say(round, service, status, step);
+}

@@ -1,0 +1,82 @@
+//! Builds the swarm's state after `skep restore`. The new host replaces the manager that made the backup, and becomes the only
+//! manager. `backup.rs` defines the backup file, and `control/src/run/restore.rs` writes the state to disk.
+//!
+//! These changes do not depend on the swarm's feature level, because no other manager ever applies them.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use crate::backup::{Backup, BackupError};
+use crate::root;
+use crate::state::ClusterState;
+
+/// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log therefore skips this many
+/// indexes, so that no index or object version is used twice.
+const INDEX_GAP: u64 = 1_000_000_000;
+
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The host's IP address, without a port.
+    pub address: String,
+    pub data_path_address: String,
+    /// The manager's address as `host:port`.
+    pub manager_address: String,
+    pub description: NodeDescription,
+    /// The highest feature level that the host's version of Skep supports.
+    pub newest_level: u32,
+}
+
+/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key. `seen_key` must be random.
+pub fn take_over(
+    backup: Backup,
+    host: &Host,
+    key: Vec<u8>,
+    seen_key: Vec<u8>,
+    now: Timestamp,
+) -> Result<ClusterState, BackupError> {
+    let mut state = backup.state;
+    let change = Change::ForceNewCluster(ForceNewCluster {
+        node_id: backup.node_id.clone(),
+        manager_address: host.manager_address.clone(),
+        seen_key,
+        after: 0,
+    });
+    let command = Command {
+        now,
+        change: Some(change),
+        ticket: None,
+    };
+    // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for both cases.
+    state.apply(state.index + INDEX_GAP, &command);
+    let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
+        return Err(BackupError::NoManager);
+    };
+    let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
+    // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would leave no time to
+    // downgrade nodes.
+    if cluster.next_level_since != 0 {
+        cluster.next_level_since = now;
+    }
+    // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age of its data.
+    if node.awaited_as.take().is_some() {
+        cluster.restored = None;
+    }
+    // Give the node a new Raft id, so that the lost host's certificate no longer counts as a manager certificate.
+    state.last_raft_id += 1;
+    node.raft_id = state.last_raft_id;
+    node.spec.role = Role::Manager as i32;
+    node.has_left = false;
+    node.manager_address.clone_from(&host.manager_address);
+    node.address.clone_from(&host.address);
+    node.data_path_address.clone_from(&host.data_path_address);
+    node.description = Some(host.description.clone());
+    node.newest_level = host.newest_level;
+    (node.key, node.former_key) = (key, Vec::new());
+    node.trust_digest = root::digest(&root::trusted(cluster));
+    node.issuer_digest = root::digest(root::signing(cluster));
+    // The host has not said yet whether it can take tasks.
+    (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
+    (node.message, node.is_cut_off, node.clock_ahead_s) = (String::new(), false, 0);
+    Ok(state)
+}

@@ -1,0 +1,70 @@
+//! Labels and defaults for the updates that `core/plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
+//! start. `skep.drain` limits how long a stopping task may keep its open connections.
+
+use skep_model::*;
+
+use crate::labels;
+
+/// This label limits how long a new task may take to start running. After that time, the update is stopped. `0` means no limit.
+pub const DEADLINE_LABEL: &str = "skep.update.deadline";
+const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
+
+/// This label limits how long the stop signal waits for a task's open connections. The wait begins once the task gets no new traffic.
+pub const DRAIN_LABEL: &str = "skep.drain";
+const DEFAULT_DRAIN: Nanos = 5 * SECOND;
+
+/// The default of `--update-monitor` (swarmkit api/defaults/service.go).
+const DEFAULT_MONITOR: Nanos = 5 * SECOND;
+
+/// The settings of the current update or rollback.
+pub fn config(service: &Service) -> UpdateConfig {
+    let rollback = service
+        .update_status
+        .as_ref()
+        .is_some_and(|s| s.state.starts_with("rollback"));
+    let config = if rollback {
+        service.spec.rollback
+    } else {
+        service.spec.update
+    };
+    config.unwrap_or_else(UpdateConfig::standard)
+}
+
+/// How long a new task is monitored. If the task ends within this time, the update counts it as failed.
+pub fn monitor(config: &UpdateConfig) -> Nanos {
+    match config.monitor {
+        0 => DEFAULT_MONITOR,
+        monitor => monitor,
+    }
+}
+
+/// How long a new task may take to start running. If the service sets no deadline, the default applies. The start period of the
+/// service's health check extends that default.
+pub fn deadline(service: &Service) -> Nanos {
+    let health = service.spec.task.container.healthcheck.as_ref();
+    match labels::duration(&service.spec.labels, DEADLINE_LABEL) {
+        Some(0) => Nanos::MAX,
+        Some(deadline) => deadline,
+        None => DEFAULT_DEADLINE.saturating_add(health.map_or(0, |h| h.start_period)),
+    }
+}
+
+/// The longest time that the stop signal waits for a task's open connections.
+pub fn drain(spec: &ServiceSpec) -> Nanos {
+    labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(DEFAULT_DRAIN)
+}
+
+/// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other task serves new clients meanwhile.
+pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
+    labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(SECOND)
+}
+
+/// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold. The service has no health
+/// check, and it either publishes a TCP port or updates with `start-first`. The second condition exists because the tasks of other
+/// services might never listen.
+pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
+    let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
+    let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let is_asked = published.any(|port| port.protocol() == Protocol::Tcp);
+    (start_first || is_asked) && spec.task.container.healthcheck.is_none()
+}

@@ -1,0 +1,210 @@
+//! Encodes and decodes the swarm's state for Raft snapshots. Each new kind of object needs a field here.
+//! `control/src/raft/snapshots.rs` decides when a snapshot is made.
+//!
+//! The protobuf tags are part of the disk and wire format.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost::Message;
+use skep_model::*;
+
+use crate::answers::ProposerRecord;
+use crate::state::{ClusterState, Rested, Taken};
+
+/// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.
+const FORMAT: u32 = 1;
+/// The tag of `Snapshot::tasks`.
+const TASKS: u32 = 6;
+
+#[derive(Clone, PartialEq, Message)]
+struct Snapshot {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+    #[prost(message, optional, tag = "3")]
+    cluster: Option<Cluster>,
+    #[prost(message, repeated, tag = "4")]
+    nodes: Vec<Node>,
+    #[prost(message, repeated, tag = "5")]
+    services: Vec<Service>,
+    #[prost(message, repeated, tag = "6")]
+    tasks: Vec<Task>,
+    #[prost(message, repeated, tag = "7")]
+    networks: Vec<Network>,
+    #[prost(message, repeated, tag = "8")]
+    attachments: Vec<Attachment>,
+    #[prost(uint32, tag = "9")]
+    last_node_index: u32,
+    #[prost(uint64, tag = "10")]
+    last_raft_id: u64,
+    #[prost(uint32, tag = "11")]
+    last_vni: u32,
+    #[prost(message, repeated, tag = "12")]
+    resting: Vec<Resting>,
+    #[prost(message, repeated, tag = "13")]
+    ingress_addresses: Vec<IngressAddress>,
+    #[prost(uint32, tag = "14")]
+    last_ingress_index: u32,
+    #[prost(message, repeated, tag = "15")]
+    secrets: Vec<Payload>,
+    #[prost(message, repeated, tag = "16")]
+    configs: Vec<Payload>,
+    #[prost(message, repeated, tag = "17")]
+    answers: Vec<ProposerRecord>,
+    #[prost(message, repeated, tag = "30")]
+    volume_moves: Vec<VolumeMove>,
+    #[prost(message, optional, tag = "32")]
+    backup_repository: Option<BackupRepository>,
+    #[prost(message, repeated, tag = "33")]
+    volume_jobs: Vec<VolumeJob>,
+    #[prost(int64, tag = "35")]
+    replication_interval: Nanos,
+    #[prost(message, repeated, tag = "36")]
+    volume_replications: Vec<VolumeReplication>,
+    #[prost(message, repeated, tag = "37")]
+    volume_leases: Vec<VolumeLease>,
+    #[prost(message, repeated, tag = "38")]
+    volumes: Vec<VolumeRecord>,
+    #[prost(btree_map = "string, uint64", tag = "39")]
+    volume_scans: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Resting {
+    #[prost(string, tag = "1")]
+    network_id: String,
+    /// An address, or the subnet of a removed network.
+    #[prost(message, required, tag = "2")]
+    address: Address,
+    #[prost(int64, tag = "3")]
+    until: Timestamp,
+    #[prost(string, tag = "4")]
+    held_on: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    #[error("snapshot does not decode")]
+    Decode(#[from] prost::DecodeError),
+    #[error("snapshot has format {0}, this version reads format {FORMAT}")]
+    Format(u32),
+}
+
+/// Encodes the state. Records are ordered by id, so equal states give equal bytes.
+pub fn encode(state: &ClusterState) -> Vec<u8> {
+    let resting = state
+        .resting
+        .iter()
+        .map(|((network_id, address), rested)| Resting {
+            network_id: network_id.clone(),
+            address: (*address).into(),
+            until: rested.until,
+            held_on: rested.held_on.clone(),
+        });
+    let mut bytes = Snapshot {
+        format: FORMAT,
+        index: state.index,
+        cluster: state.cluster.as_deref().cloned(),
+        nodes: records(&state.nodes),
+        services: records(&state.services),
+        ..Snapshot::default()
+    }
+    .encode_to_vec();
+    // The tasks are most of a large state, so they are not copied first. The fields stay in the order of their tags.
+    for task in state.tasks.values() {
+        prost::encoding::message::encode(TASKS, &**task, &mut bytes);
+    }
+    let rest = Snapshot {
+        networks: records(&state.networks),
+        attachments: records(&state.attachments),
+        last_node_index: state.last_node_index,
+        last_raft_id: state.last_raft_id,
+        last_vni: state.last_vni,
+        resting: resting.collect(),
+        ingress_addresses: records(&state.ingress_addresses),
+        last_ingress_index: state.last_ingress_index,
+        secrets: records(&state.secrets),
+        configs: records(&state.configs),
+        answers: state.answers.records(),
+        volume_moves: records(&state.volume_moves),
+        volumes: records(&state.volumes),
+        volume_scans: state.volume_scans.clone(),
+        backup_repository: state.backup_repository.as_deref().cloned(),
+        volume_jobs: records(&state.volume_jobs),
+        replication_interval: state.replication_interval,
+        volume_replications: records(&state.volume_replications),
+        volume_leases: records(&state.volume_leases),
+        ..Snapshot::default()
+    };
+    bytes.extend(rest.encode_to_vec());
+    bytes
+}
+
+fn records<'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a String, &'a Arc<T>)>) -> Vec<T> {
+    by_id.into_iter().map(|(_, record)| T::clone(record)).collect()
+}
+
+pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
+    let mut snapshot = Snapshot::decode(bytes)?;
+    if snapshot.format != FORMAT {
+        return Err(SnapshotError::Format(snapshot.format));
+    }
+    share_specs(&mut snapshot.tasks);
+    Ok(ClusterState {
+        index: snapshot.index,
+        cluster: snapshot.cluster.map(Arc::new),
+        nodes: by_id(snapshot.nodes, |n| &n.id),
+        services: by_id(snapshot.services, |s| &s.id),
+        tasks: by_id(snapshot.tasks, |t| &t.id),
+        networks: by_id(snapshot.networks, |n| &n.id),
+        attachments: by_id(snapshot.attachments, |a| &a.id),
+        last_node_index: snapshot.last_node_index,
+        last_raft_id: snapshot.last_raft_id,
+        last_vni: snapshot.last_vni,
+        resting: snapshot
+            .resting
+            .into_iter()
+            .map(|r| {
+                let rested = Rested {
+                    until: r.until,
+                    held_on: r.held_on,
+                };
+                ((r.network_id, r.address.net()), rested)
+            })
+            .collect(),
+        ingress_addresses: by_id(snapshot.ingress_addresses, |a| &a.id),
+        last_ingress_index: snapshot.last_ingress_index,
+        secrets: by_id(snapshot.secrets, |s| &s.id),
+        configs: by_id(snapshot.configs, |c| &c.id),
+        taken: Taken::default(),
+        answers: snapshot.answers.into_iter().collect(),
+        volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
+        volumes: by_id(snapshot.volumes, |volume| &volume.id),
+        volume_scans: snapshot.volume_scans,
+        backup_repository: snapshot.backup_repository.map(Arc::new),
+        volume_jobs: by_id(snapshot.volume_jobs, |job| &job.id),
+        replication_interval: snapshot.replication_interval,
+        volume_replications: by_id(snapshot.volume_replications, |replication| &replication.id),
+        volume_leases: by_id(snapshot.volume_leases, |lease| &lease.terms.id),
+    })
+}
+
+/// Lets the tasks of one version of a service share their spec again. A snapshot has a copy in each task.
+fn share_specs(tasks: &mut [Task]) {
+    let mut firsts = BTreeMap::new();
+    for task in tasks {
+        let first = firsts.entry((&task.service_id, task.spec_version));
+        let (spec, service) = first.or_insert_with(|| (task.spec.clone(), task.service.clone()));
+        task.spec.share_with(spec);
+        task.service.share_with(service);
+    }
+}
+
+fn by_id<T, M: FromIterator<(String, Arc<T>)>>(records: Vec<T>, id: impl Fn(&T) -> &String) -> M {
+    records
+        .into_iter()
+        .map(|r| (id(&r).clone(), Arc::new(r)))
+        .collect()
+}

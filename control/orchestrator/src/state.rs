@@ -1,0 +1,269 @@
+//! The swarm's state in memory, which is the same on all managers. The helper functions here build the names of tasks, and say which
+//! tasks get connections.
+//!
+//! The state is the result of applying all commands in the Raft log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::answers::Answers;
+pub use crate::resting::{LOST_REST, REST, Rested, RestingAddresses};
+pub use crate::shared_map::Records;
+pub use crate::table::{By, Table};
+pub use crate::taken::Taken;
+use skep_model::*;
+
+/// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is cheap to clone and publish
+/// after every batch of log entries. Use [`Table::by`] to find objects without reading all others.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClusterState {
+    /// Raft index of the last entry that was applied.
+    pub index: u64,
+    /// The swarm's own record. It is `None` until the first command has been applied.
+    pub cluster: Option<Arc<Cluster>>,
+    pub nodes: Records<Node>,
+    pub services: Table<Service>,
+    pub tasks: Table<Task>,
+    pub networks: Table<Network>,
+    pub attachments: Table<Attachment>,
+    pub ingress_addresses: Records<IngressAddress>,
+    pub secrets: Records<Payload>,
+    pub configs: Records<Payload>,
+    /// The last node index that was assigned. It never decreases.
+    pub last_node_index: u32,
+    /// The last Raft id that was assigned. It never decreases.
+    pub last_raft_id: u64,
+    /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
+    /// tasks may still be stopping.
+    pub last_vni: u32,
+    /// The last index that was assigned to an ingress address. It never decreases.
+    pub last_ingress_index: u32,
+    /// Recently freed addresses, by network id. [`Rested`] says when each may be reused. Subnets of removed networks are listed here
+    /// too, with an empty network id.
+    pub resting: RestingAddresses,
+    /// A cache, which may be out of date. Read it through `address::taken`.
+    pub taken: Taken,
+    pub answers: Answers,
+    pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
+    pub volumes: Table<VolumeRecord>,
+    /// The nodes that have yet to report their volumes, each with the Raft index of the request.
+    pub volume_scans: BTreeMap<String, u64>,
+    pub backup_repository: Option<Arc<BackupRepository>>,
+    pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
+    /// The time between two copies of a volume, for services without a label; 0 for no copies.
+    pub replication_interval: Nanos,
+    pub volume_replications: BTreeMap<String, Arc<VolumeReplication>>,
+    pub volume_leases: BTreeMap<String, Arc<VolumeLease>>,
+}
+
+impl ClusterState {
+    /// The swarm's feature level, which selects the rules for commands ([`crate::level`]). It is 0 before the first command.
+    pub fn level(&self) -> u32 {
+        self.cluster.as_ref().map_or(0, |cluster| cluster.level)
+    }
+
+    /// The service with this name. Case is ignored, as in DNS.
+    pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
+        self.services.by(By::Name, &name.to_ascii_lowercase()).next()
+    }
+
+    /// The network with this name. Case is ignored.
+    pub fn network_named(&self, name: &str) -> Option<&Arc<Network>> {
+        self.networks.by(By::Name, &name.to_ascii_lowercase()).next()
+    }
+
+    pub fn payloads(&self, kind: PayloadKind) -> &Records<Payload> {
+        match kind {
+            PayloadKind::Secret => &self.secrets,
+            PayloadKind::Config => &self.configs,
+        }
+    }
+
+    pub(crate) fn payloads_mut(&mut self, kind: PayloadKind) -> &mut Records<Payload> {
+        match kind {
+            PayloadKind::Secret => &mut self.secrets,
+            PayloadKind::Config => &mut self.configs,
+        }
+    }
+
+    /// The ingress network, which the routing mesh uses.
+    pub fn ingress(&self) -> Option<&Arc<Network>> {
+        self.networks.marked(By::Ingress).next()
+    }
+
+    /// Whether the node exists and is not known to be down.
+    pub fn may_run(&self, node_id: &str) -> bool {
+        self.nodes
+            .get(node_id)
+            .is_some_and(|n| n.state() != NodeState::Down)
+    }
+
+    /// The node's name, or the id itself if the node was removed.
+    pub fn name_of_node<'a>(&'a self, node_id: &'a str) -> &'a str {
+        self.nodes.get(node_id).map_or(node_id, |node| node_name(node))
+    }
+
+    pub fn is_ready(&self, node_id: &str) -> bool {
+        self.nodes
+            .get(node_id)
+            .is_some_and(|node| node.state() == NodeState::Ready)
+    }
+
+    pub fn ready_nodes(&self) -> impl Iterator<Item = &Arc<Node>> + Clone {
+        self.nodes
+            .values()
+            .filter(|node| node.state() == NodeState::Ready)
+    }
+
+    /// Whether the network is local to each node. The managers allocate no addresses in such a network.
+    pub fn is_node_local(&self, network_id: &str) -> bool {
+        let network = self.networks.get(network_id);
+        predefined_name(network_id).is_some() || network.is_some_and(|network| network.spec.is_node_local())
+    }
+
+    pub(crate) fn rest(&mut self, network_id: &str, address: Address, rested: Rested) {
+        let key = (network_id.to_string(), address.ip().into());
+        self.resting.insert(key, rested);
+    }
+}
+
+/// Returns the networks in the service's task template. If the template has no networks, uses the older field `spec.networks`.
+pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
+    if spec.task.networks.is_empty() {
+        &spec.networks
+    } else {
+        &spec.task.networks
+    }
+}
+
+/// The number of replicas: 1 if the spec gives none, and 0 for global services and jobs.
+pub fn replicas_of(spec: &ServiceSpec) -> u64 {
+    match &spec.mode {
+        Some(ServiceMode::Replicated(mode)) => mode.replicas.unwrap_or(1),
+        Some(ServiceMode::Global(_) | ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob(_)) => 0,
+        None => 1,
+    }
+}
+
+/// The name of the service's mode, as written in a filter of `docker service ls`.
+pub fn mode_of(spec: &ServiceSpec) -> &'static str {
+    match &spec.mode {
+        Some(ServiceMode::Replicated(_)) | None => "replicated",
+        Some(ServiceMode::Global(_)) => "global",
+        Some(ServiceMode::ReplicatedJob(_)) => "replicated-job",
+        Some(ServiceMode::GlobalJob(_)) => "global-job",
+    }
+}
+
+/// Whether the service's tasks run to completion.
+pub fn is_job(spec: &ServiceSpec) -> bool {
+    matches!(
+        spec.mode,
+        Some(ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob(_))
+    )
+}
+
+/// Whether the service's name resolves to a virtual IP (the default). With `dnsrr`, the name resolves to the tasks' addresses.
+pub fn is_vip_mode(endpoint: Option<&EndpointSpec>) -> bool {
+    endpoint.is_none_or(|e| e.mode() == EndpointMode::Vip)
+}
+
+pub fn uses_ingress(ports: &[PortConfig]) -> bool {
+    ports.iter().any(|p| p.publish_mode() == PublishMode::Ingress)
+}
+
+/// The name that users see for a node. This is its host name, or its id if the node has not reported a host name yet.
+pub fn node_name(node: &Node) -> &str {
+    let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
+    if name.is_empty() { &node.id } else { name }
+}
+
+/// Builds the container's name as Swarm does (swarmkit api/naming/naming.go). If the slot is 0, the node's id replaces the slot
+/// number. Tasks of global services have slot 0, and so does the first task of a replicated job.
+pub fn task_name(task: &Task) -> String {
+    let slot = task.slot.to_string();
+    let place = if task.slot == 0 { &task.node_id } else { &slot };
+    format!("{}.{place}.{}", task.service.name, task.id)
+}
+
+/// The position of a task within its service. A task's replacement takes the same place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place<'a> {
+    Slot(u64),
+    /// The id of the node, for a task of a global service or global job.
+    Node(&'a str),
+}
+
+pub fn place_of(task: &Task) -> Place<'_> {
+    if task.preassigned {
+        Place::Node(&task.node_id)
+    } else {
+        Place::Slot(task.slot)
+    }
+}
+
+/// Whether the managers still want the task to run. Its desired state is then at most RUNNING (at most COMPLETE for a job).
+pub fn is_wanted(task: &Task) -> bool {
+    task.desired_state <= TaskState::Complete as i32
+}
+
+/// Whether the scheduler has assigned the task. Checking `node_id` is not enough, because global tasks have a node id from the start.
+pub fn is_assigned(task: &Task) -> bool {
+    !task.node_id.is_empty() && task.status.state >= TaskState::Assigned as i32
+}
+
+/// Whether the task belongs to a job and has completed successfully.
+pub fn is_completed(task: &Task) -> bool {
+    task.job_iteration.is_some() && task.status.state == TaskState::Complete as i32
+}
+
+/// Whether the task occupies its slot, so that no other task may be created there. In a global service, the task occupies its node.
+pub fn takes_place(task: &Task) -> bool {
+    is_wanted(task) && !is_completed(task)
+}
+
+/// Whether the task has ended, which means that its observed state is past RUNNING.
+pub fn has_ended(task: &Task) -> bool {
+    observed(task) > TaskState::Running as i32
+}
+
+/// Whether the constraint enforcer has rejected the task, but the task's node has not stopped it yet.
+pub fn is_evicted(task: &Task) -> bool {
+    task.evicted_from != 0
+}
+
+/// The task's real state on its node. This differs from `status.state` for an evicted task, which shows REJECTED while it still runs.
+pub fn observed(task: &Task) -> i32 {
+    if is_evicted(task) {
+        task.evicted_from
+    } else {
+        task.status.state
+    }
+}
+
+/// Whether the task still holds its IP addresses. A task loses them when it ends, or when it is cancelled before it gets a node.
+pub fn holds_addresses(task: &Task) -> bool {
+    !has_ended(task) && (is_wanted(task) || is_assigned(task))
+}
+
+/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is
+/// draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was told to stop
+/// before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
+pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
+    let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
+    let draining = !is_wanted(task) || is_evicted(task);
+    let shown = runs && (!draining || task.withdrawn_at != 0);
+    // An unhealthy task drains too, because it is about to be stopped.
+    shown.then_some(draining || task.status.unhealthy)
+}
+
+/// Whether new connections go to the task.
+pub fn serves(state: &ClusterState, task: &Task) -> bool {
+    in_tables(state, task) == Some(false)
+}
+
+/// The service's tasks to which new connections go, ordered by id.
+pub fn serving<'a>(state: &'a ClusterState, service_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+    let tasks = state.tasks.by(By::Service, service_id).map(|task| &**task);
+    tasks.filter(|task| serves(state, task))
+}

@@ -1,0 +1,275 @@
+//! Objects by id, with an index that finds them by other keys, such as the tasks of one node. `indexes.rs` says which keys each kind of
+//! object has. The index is derived from the objects: it is not stored, and needs no level.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use crate::shared_map::{self, Iter, Prefix, Records, SharedMap};
+
+/// A kind of key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum By {
+    /// The name of a service or a network, in lower case. The name of a volume.
+    Name,
+    /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
+    Network,
+    /// The id of the node of a task or an attachment. For a volume, also the nodes that have or had its data.
+    Node,
+    /// The id of the node of a task that is assigned and has not ended. Most tasks of a node are history.
+    LiveOn,
+    /// The id of a task's service. A user of a volume.
+    Service,
+    /// The id of the service of a task that is wanted and runs, and is no part of a job.
+    RunsFor,
+    /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
+    Payload,
+    /// The VNI of a network, in decimal.
+    Vni,
+    /// A host name, middleware or load balancer that a service defines, in lower case.
+    Defines,
+    /// A name of that kind that a service's route labels refer to.
+    RefersTo,
+    /// Marks a wanted task that has no addresses or no node yet.
+    Waiting,
+    /// Marks the ingress network.
+    Ingress,
+    /// Marks the gateway's service and its tasks.
+    Gateway,
+    /// Marks a service whose tasks are rebalanced.
+    Rebalanced,
+    /// Marks a global service or a global job.
+    Global,
+    /// Marks a volume whose node has reported that it lacks the valid data.
+    Unavailable,
+    /// Marks a volume whose data has left a node.
+    Moved,
+}
+
+impl By {
+    /// Whether the index holds the objects themselves. That makes reading faster, but each change of an object must then write to the index.
+    fn holds_objects(self) -> bool {
+        self == By::Service
+    }
+}
+
+pub trait Indexed: Clone {
+    /// The keys by which the object is found. The text of a mark is empty.
+    fn keys(&self) -> Vec<(By, Cow<'_, str>)>;
+}
+
+/// An entry of the index. The entries of one key lie together, ordered by id.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// The hash of `by` and `text`. It decides only where the entries lie, so other builds may use another function.
+    hash: u64,
+    id: Box<str>,
+    by: By,
+    text: Box<str>,
+}
+
+impl shared_map::Key for Key {
+    fn prefix(&self) -> Prefix {
+        (self.hash, self.id.prefix().0)
+    }
+}
+
+/// Reads like its [`Records`].
+#[derive(Clone)]
+pub struct Table<T> {
+    records: Records<T>,
+    /// Has a value where [`By::holds_objects`] says so.
+    index: SharedMap<Key, Option<Arc<T>>>,
+}
+
+impl<T: Indexed> Table<T> {
+    /// The objects with this key, ordered by id.
+    pub fn by<'a>(&'a self, by: By, text: &str) -> impl Iterator<Item = &'a Arc<T>> + Clone + use<'a, T> {
+        let entries = self.entries(by, text);
+        entries.map(|(key, record)| record.as_ref().unwrap_or_else(|| &self.records[&*key.id]))
+    }
+
+    /// The number of objects with this key. Reads no object.
+    pub fn count(&self, by: By, text: &str) -> usize {
+        self.entries(by, text).count()
+    }
+
+    fn entries<'a>(
+        &'a self,
+        by: By,
+        text: &str,
+    ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T> {
+        let (hash, text) = (hash(by, text), Box::<str>::from(text));
+        let found = self.index.at_least((hash, 0));
+        let found = found.take_while(move |(key, _)| key.hash == hash);
+        found.filter(move |(key, _)| key.by == by && key.text == text)
+    }
+
+    /// The objects with this mark, ordered by id.
+    pub fn marked(&self, mark: By) -> impl Iterator<Item = &Arc<T>> + Clone {
+        self.by(mark, "")
+    }
+
+    pub fn insert(&mut self, id: String, record: Arc<T>) -> Option<Arc<T>> {
+        let old = self.records.insert(id.clone(), record.clone());
+        let (before, now) = (
+            old.as_ref().map_or_else(Vec::new, |old| old.keys()),
+            record.keys(),
+        );
+        for (by, text) in before.iter().filter(|key| !now.contains(key)) {
+            self.index.remove(&key(*by, text, &id));
+        }
+        for (by, text) in now
+            .iter()
+            .filter(|key| key.0.holds_objects() || !before.contains(key))
+        {
+            self.index
+                .insert(key(*by, text, &id), by.holds_objects().then(|| record.clone()));
+        }
+        old
+    }
+
+    pub fn remove(&mut self, id: &str) -> Option<Arc<T>> {
+        let old = self.records.remove(id)?;
+        for (by, text) in old.keys() {
+            self.index.remove(&key(by, &text, id));
+        }
+        Some(old)
+    }
+
+    /// Lends an object for changes. The table stores the changed object when the [`Edit`] is dropped.
+    pub fn edit(&mut self, id: &str) -> Option<Edit<'_, T>> {
+        Some(Edit {
+            record: self.records.get(id)?.clone(),
+            id: id.to_string(),
+            table: self,
+        })
+    }
+
+    pub fn clear(&mut self) {
+        *self = Table::default();
+    }
+
+    pub fn retain(&mut self, mut keeps: impl FnMut(&String, &Arc<T>) -> bool) {
+        for (id, _) in self
+            .records
+            .clone()
+            .iter()
+            .filter(|(id, record)| !keeps(id, record))
+        {
+            self.remove(id);
+        }
+    }
+}
+
+fn key(by: By, text: &str, id: &str) -> Key {
+    Key {
+        hash: hash(by, text),
+        id: id.into(),
+        by,
+        text: text.into(),
+    }
+}
+
+fn hash(by: By, text: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (by, text).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// An object that is being changed. The object is copied at the first write, so an object that is only read stays the same.
+pub struct Edit<'a, T: Indexed> {
+    table: &'a mut Table<T>,
+    id: String,
+    record: Arc<T>,
+}
+
+impl<T: Indexed> Deref for Edit<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.record
+    }
+}
+
+impl<T: Indexed> DerefMut for Edit<'_, T> {
+    fn deref_mut(&mut self) -> &mut T {
+        Arc::make_mut(&mut self.record)
+    }
+}
+
+impl<T: Indexed> Drop for Edit<'_, T> {
+    fn drop(&mut self) {
+        if !self
+            .table
+            .get(&self.id)
+            .is_some_and(|stored| Arc::ptr_eq(stored, &self.record))
+        {
+            self.table
+                .insert(std::mem::take(&mut self.id), self.record.clone());
+        }
+    }
+}
+
+impl<T> Deref for Table<T> {
+    type Target = Records<T>;
+
+    fn deref(&self) -> &Records<T> {
+        &self.records
+    }
+}
+
+impl<'a, T> IntoIterator for &'a Table<T> {
+    type Item = (&'a String, &'a Arc<T>);
+    type IntoIter = Iter<'a, String, Arc<T>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.records.iter()
+    }
+}
+
+impl<T> Default for Table<T> {
+    fn default() -> Self {
+        Table {
+            records: Records::default(),
+            index: SharedMap::default(),
+        }
+    }
+}
+
+impl<T: Indexed> FromIterator<(String, Arc<T>)> for Table<T> {
+    fn from_iter<I: IntoIterator<Item = (String, Arc<T>)>>(records: I) -> Self {
+        let mut table = Table::default();
+        table.extend(records);
+        table
+    }
+}
+
+impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
+    fn extend<I: IntoIterator<Item = (String, Arc<T>)>>(&mut self, records: I) {
+        for (id, record) in records {
+            self.insert(id, record);
+        }
+    }
+}
+
+/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index follows the changes.
+impl<T: PartialEq> PartialEq for Table<T> {
+    fn eq(&self, other: &Self) -> bool {
+        let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {
+            let own = self.get(&*key.id);
+            own.is_some_and(|own| record.as_ref().is_none_or(|record| Arc::ptr_eq(own, record)))
+        };
+        self.records == other.records
+            && self.index.keys().eq(other.index.keys())
+            && self.index.iter().all(is_fresh)
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Table<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.records.fmt(f)
+    }
+}

@@ -1,0 +1,134 @@
+//! Keeps the subnets and the addresses of nodes in parsed form, for the search for a free subnet. The state stores them as texts, and
+//! reading thousands of networks and nodes takes milliseconds.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use crate::shared_map::Records;
+
+/// How many objects name each network.
+type Counts = Arc<BTreeMap<IpNet, usize>>;
+
+/// Derived from an earlier state, and never stored. [`Taken::after`] gives the same result whichever state that was.
+#[derive(Clone, Default)]
+pub struct Taken {
+    nodes: Records<Node>,
+    networks: Records<Network>,
+    /// The subnets of the swarm's networks, and the addresses of its nodes.
+    pub(super) used: Counts,
+    /// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network, either containers cannot
+    /// reach that network or the node cannot create the overlay.
+    pub(super) local: Counts,
+}
+
+impl Taken {
+    /// Reads only the nodes and networks that have changed.
+    pub fn after(&self, nodes: &Records<Node>, networks: &Records<Network>) -> Taken {
+        let (mut used, mut local) = (self.used.clone(), self.local.clone());
+        follow(&mut used, &self.networks, networks, parsed_subnets);
+        follow(&mut used, &self.nodes, nodes, |node| {
+            addresses_of(node).map(IpNet::from)
+        });
+        follow(&mut local, &self.nodes, nodes, local_networks_of);
+        Taken {
+            nodes: nodes.clone(),
+            networks: networks.clone(),
+            used,
+            local,
+        }
+    }
+}
+
+pub fn parsed_subnets(network: &Network) -> impl Iterator<Item = IpNet> {
+    network
+        .ipam
+        .iter()
+        .filter_map(|config| config.subnet.parse().ok())
+}
+
+/// The node's address, and its data path address if that is another one.
+pub fn addresses_of(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let second = Some(&node.data_path_address).filter(|second| **second != node.address);
+    std::iter::once(&node.address)
+        .chain(second)
+        .filter_map(|text| text.parse().ok())
+}
+
+pub fn local_networks_of(node: &Node) -> impl Iterator<Item = IpNet> {
+    let texts = node
+        .description
+        .iter()
+        .flat_map(|description| &description.local_networks);
+    texts.filter_map(|text| text.parse().ok())
+}
+
+fn follow<'a, T, I: Iterator<Item = IpNet>>(
+    counts: &mut Counts,
+    old: &'a Records<T>,
+    new: &'a Records<T>,
+    named: impl Fn(&'a T) -> I,
+) {
+    for (_, old, new) in old.changes_to(new) {
+        let counts = Arc::make_mut(counts);
+        for net in new.into_iter().flat_map(|object| named(object)) {
+            *counts.entry(net).or_default() += 1;
+        }
+        for net in old.into_iter().flat_map(|object| named(object)) {
+            if let Some(count @ 2..) = counts.remove(&net) {
+                counts.insert(net, count - 1);
+            }
+        }
+    }
+}
+
+/// Two states are equal whatever they have cached.
+impl PartialEq for Taken {
+    fn eq(&self, _: &Taken) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for Taken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Taken")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// A manager that has started from a snapshot has no cache, and must choose the same subnets as the others.
+        #[test]
+        fn the_cache_does_not_change_the_result(steps in prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..40)) {
+            let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, Taken)>::default();
+            for (step, id, part) in steps {
+                let (id, subnet) = (id.to_string(), format!("10.{part}.0.0/16"));
+                match step {
+                    0 => {
+                        let node = Arc::make_mut(nodes.get_or_default(&id));
+                        node.address = format!("10.{part}.0.1");
+                        node.description.get_or_insert_default().local_networks.push(subnet);
+                    }
+                    1 => {
+                        let ipam = vec![IpamConfig { subnet, ..IpamConfig::default() }];
+                        networks.insert(id, Arc::new(Network { ipam, ..Network::default() }));
+                    }
+                    2 => drop(nodes.remove(&id)),
+                    3 => drop(networks.remove(&id)),
+                    _ => cache = cache.after(&nodes, &networks),
+                }
+                let (fresh, cached) = (Taken::default().after(&nodes, &networks), cache.after(&nodes, &networks));
+                prop_assert_eq!((cached.used, cached.local), (fresh.used, fresh.local));
+            }
+        }
+    }
+}

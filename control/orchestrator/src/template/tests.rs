@@ -1,0 +1,213 @@
+//! Tests the output and the error texts of templates. The expected results are the same as with Go's text/template.
+
+use proptest::prelude::*;
+
+use super::*;
+
+struct Data;
+
+impl PayloadFunctions for Data {
+    fn secret(&self, target: &str) -> Result<String, String> {
+        match target {
+            "password" => Ok("hunter2".to_string()),
+            _ => Err(format!("secret target {target} not found")),
+        }
+    }
+
+    fn config(&self, target: &str) -> Result<String, String> {
+        Err(format!("config target {target} not found"))
+    }
+
+    fn env(&self, name: &str) -> String {
+        if name == "MODE" {
+            "fast".to_string()
+        } else {
+            String::new()
+        }
+    }
+}
+
+fn expanded(text: &str, functions: Option<&dyn PayloadFunctions>) -> Result<String, String> {
+    let labels = BTreeMap::from([("a", "1"), ("b", "2"), ("empty", "")].map(|(k, v)| (k.into(), v.into())));
+    let values = TemplateValues {
+        service_name: "web",
+        service_labels: Some(&labels),
+        node_hostname: "n1",
+        node_os: "linux",
+        task_id: "abcdefghij",
+        task_slot: "3".to_string(),
+        ..TemplateValues::default()
+    };
+    expand(text, &values, functions).map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_small_template_cannot_take_much_memory() {
+    assert_eq!(
+        expanded(r#"{{printf "%70000d" 1 | len}}"#, None).unwrap(),
+        "70000"
+    );
+    let large = r#"{{$a := printf "%2000000d" 1}}"#;
+    let bombs = [
+        format!(r#"{{{{"\\"{}}}}}"#, " | js".repeat(60)),
+        format!("{large}{{{{join $a{}}}}}", r#" """#.repeat(10_000)),
+        format!("{large}{}", "{{$b := $a}}".repeat(10_000)),
+    ];
+    for bomb in bombs {
+        assert!(expanded(&bomb, None).unwrap_err().ends_with("too large"));
+    }
+    let mut service = skep_model::ServiceSpec::default();
+    service.task.container.env = vec![format!("A={large}{{{{$a}}}}"); 10_000];
+    assert!(
+        spec::on_some_node(&service)
+            .unwrap_err()
+            .to_string()
+            .ends_with("too large together")
+    );
+}
+
+#[test]
+fn templates_come_to_what_go_makes_of_them() {
+    let cases = [
+        ("plain } text {", "plain } text {"),
+        (
+            "{{.Service.Name}}-{{ .Task.Slot }}@{{.Node.Hostname}}",
+            "web-3@n1",
+        ),
+        ("{{.Node.Platform.OS}}", "linux"),
+        (
+            "{{.Service.Labels.a}}{{index .Service.Labels \"b\"}}{{index .Service.Labels \"none\"}}",
+            "12",
+        ),
+        ("{{.Service.Labels}}", "map[a:1 b:2 empty:]"),
+        ("a \n {{- /* a comment */ -}} \n b", "ab"),
+        ("a {{- \"}}\" -}} b", "a}}b"),
+        ("{{if eq .Task.Slot \"3\"}}third{{else}}other{{end}}", "third"),
+        (
+            "{{if eq .Task.Slot \"1\" \"2\"}}a{{else if ne .Node.Hostname \"n1\"}}b{{else}}c{{end}}",
+            "c",
+        ),
+        ("{{if and .Service.Name (not .Service.ID)}}yes{{end}}", "yes"),
+        ("{{or .Service.ID \"none\"}}", "none"),
+        (
+            "{{with .Service.Labels.a}}[{{.}}]{{end}}{{with .Service.Labels.empty}}x{{else}}-{{end}}",
+            "[1]-",
+        ),
+        (
+            "{{range $k, $v := .Service.Labels}}{{$k}}={{$v}};{{end}}",
+            "a=1;b=2;empty=;",
+        ),
+        ("{{range .Service.Labels}}<{{.}}>{{else}}none{{end}}", "<1><2><>"),
+        (
+            "{{$x := 1}}{{if true}}{{$x = 2}}{{end}}{{$x}}{{$.Service.Name}}",
+            "2web",
+        ),
+        (
+            "{{join \",\" \"a\" \"b\"}}{{.Service.Name | printf \"%5s|%-5s|\" \"x\"}}",
+            "a,b    x|web  |",
+        ),
+        (
+            "{{printf \"%03d %q %v %t\" 7 \"a\" 1 true}}{{slice .Task.ID 2 5}}{{len .Task.ID}}",
+            "007 \"a\" 1 truecde10",
+        ),
+        (
+            "{{html \"<a>\"}}{{urlquery \"a b&c\"}}{{print 1 2 \"x\" 3}}",
+            "&lt;a&gt;a+b%26c1 2x3",
+        ),
+        ("{{`raw\\n`}}{{'a'}}{{ -3 }}", "raw\\n97-3"),
+    ];
+    for (text, result) in cases {
+        assert_eq!(expanded(text, None).as_deref(), Ok(result), "{text}");
+    }
+}
+
+#[test]
+fn secrets_and_configs_can_call_more() {
+    let text = "{{secret \"password\"}} {{env \"MODE\"}}{{env \"NONE\"}} {{.Service.Name}}";
+    assert_eq!(expanded(text, Some(&Data)).as_deref(), Ok("hunter2 fast web"));
+    assert_eq!(
+        expanded("a\n {{ secret \"x\" }}", Some(&Data)).unwrap_err(),
+        "template: expansion:2:4: executing \"expansion\" at <secret \"x\">: error calling secret: secret target x not found"
+    );
+    assert_eq!(
+        expanded(text, None).unwrap_err(),
+        "template: expansion:1: function \"secret\" not defined"
+    );
+}
+
+#[test]
+fn errors_are_worded_as_in_go() {
+    let cases = [
+        (
+            "{{.Nothing}}",
+            "1:2: executing \"expansion\" at <.Nothing>: can't evaluate field Nothing in type *template.Context",
+        ),
+        (
+            "{{.Task.Colour}}",
+            "1:7: executing \"expansion\" at <.Task.Colour>: can't evaluate field Colour in type struct { ID string; Name string; Slot string }",
+        ),
+        (
+            "{{.Service.Labels.absent}}",
+            "1:10: executing \"expansion\" at <.Service.Labels.absent>: map has no entry for key \"absent\"",
+        ),
+        ("{{.Task.Slot", "1: unclosed action"),
+        ("\n{{nothing}}", "2: function \"nothing\" not defined"),
+        ("{{if true}}", "1: unexpected EOF"),
+        ("{{end}}", "1: unexpected {{end}}"),
+        ("{{}}", "1: missing value for command"),
+        ("{{$x}}", "1: undefined variable \"$x\""),
+        ("{{define \"a\"}}{{end}}", "1: {{define}} is not supported"),
+    ];
+    for (text, message) in cases {
+        assert_eq!(
+            expanded(text, None).unwrap_err(),
+            format!("template: expansion:{message}"),
+            "{text}"
+        );
+    }
+}
+
+/// Managers expand any template that a user sends, so the work must be limited.
+#[test]
+fn what_would_never_end_is_given_up() {
+    let doubled = "{{$x = print $x $x}}".repeat(64);
+    assert!(expanded(&format!("{{{{$x := \"aaaaaaaa\"}}}}{doubled}"), None).is_err());
+    assert!(expanded("{{printf \"%999999999s\" \"a\"}}", None).is_err());
+    let ranges = "{{range $.Service.Labels}}".repeat(30) + "x" + &"{{end}}".repeat(30);
+    assert!(expanded(&ranges, None).is_err());
+    let deep = format!("{{{{{}1{}}}}}", "(".repeat(10_000), ")".repeat(10_000));
+    assert!(expanded(&deep, None).is_err());
+    let blocks = "{{if true}}".repeat(10_000) + &"{{end}}".repeat(10_000);
+    assert!(expanded(&blocks, None).is_err());
+}
+
+#[test]
+fn errors_of_specs_say_where_they_are() {
+    use skep_model::ServiceSpec;
+    let mut spec = ServiceSpec {
+        labels: BTreeMap::from([("zone".to_string(), "a".to_string())]),
+        ..ServiceSpec::default()
+    };
+    let container = &mut spec.task.container;
+    container.env = vec![
+        "Z={{.Service.Labels.zone}}".into(),
+        "{{no template in a name}}".into(),
+    ];
+    container.hostname = "{{.Service.Name}}-{{.Task.Slot}}".into();
+    let container = spec::on_some_node(&spec).unwrap();
+    assert_eq!(container.env[0], "Z=a");
+    assert_eq!(container.hostname, "servicename-1");
+    spec.task.container.env.push("B={{.X}}".into());
+    let error = spec::on_some_node(&spec).unwrap_err().to_string();
+    assert_eq!(
+        error,
+        "expanding env failed: expanding env \"B={{.X}}\": template: expansion:1:2: executing \"expansion\" at <.X>: can't evaluate field X in type *template.Context"
+    );
+}
+
+proptest! {
+    #[test]
+    fn no_text_makes_it_panic(text in "(\\{\\{|\\}\\}|-| |\\$x|:=|\\.|[a-zé.()|\"'`\\\\$=,0-9]|if|end|range|else|print|\n){0,40}") {
+        expanded(&text, Some(&Data)).ok();
+    }
+}

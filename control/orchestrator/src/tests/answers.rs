@@ -1,0 +1,100 @@
+//! Tests commands that are proposed again because their answer was lost.
+
+use skep_model::*;
+
+use super::world::World;
+use crate::snapshot::{decode, encode};
+
+const PROPOSER: u64 = 1 << 40;
+
+fn create(world: &World, name: &str, ticket: Ticket) -> Command {
+    let spec = NetworkSpec {
+        name: name.into(),
+        ..Default::default()
+    };
+    Command {
+        now: world.now,
+        change: Some(Change::CreateNetwork(CreateNetwork {
+            id: name.into(),
+            spec,
+        })),
+        ticket: Some(ticket),
+    }
+}
+
+fn ticket(number: u64, first_waiting: u64) -> Ticket {
+    Ticket {
+        proposer: PROPOSER,
+        number,
+        first_waiting,
+    }
+}
+
+#[test]
+fn a_command_is_applied_once_and_answered_twice() {
+    let mut world = World::new();
+    let again = create(&world, "app", ticket(1, 1));
+    let another = create(&world, "app", ticket(2, 1));
+    let index = world.state.index;
+    let first = world.state.apply(index + 1, &again);
+    assert_eq!(first.refused, None);
+    // A leader that was restored from a snapshot gives the same answer.
+    world.state = decode(&encode(&world.state)).unwrap();
+    assert_eq!(world.state.apply(index + 2, &again), first);
+    assert_eq!(world.state.index, index + 2);
+    let refused = world.state.apply(index + 3, &another).refused;
+    assert_eq!(refused.unwrap().code(), Code::AlreadyExists);
+}
+
+#[test]
+fn an_answer_is_kept_as_long_as_its_proposer_waits() {
+    let mut world = World::new();
+    let slow = create(&world, "slow", ticket(1, 1));
+    let mut index = world.state.index + 1;
+    let first = world.state.apply(index, &slow);
+    // Another proposer sends thousands of commands, and its clock is years ahead.
+    for number in 2..5000 {
+        index += 1;
+        let ticket = Ticket {
+            proposer: 1,
+            number,
+            first_waiting: number,
+        };
+        let mut other = create(&world, "slow", ticket);
+        other.now += i64::MAX / 8;
+        world.state.apply(index, &other);
+    }
+    assert_eq!(world.state.apply(index + 1, &slow), first);
+    // The first proposer has now received its answer, and acknowledges the answer in its next command.
+    world
+        .state
+        .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));
+    let remove = Change::RemoveNetwork(RemoveNetwork { id: "slow".into() });
+    assert_eq!(world.apply(remove).refused, None);
+    let late = world.state.apply(world.state.index + 1, &slow);
+    assert_eq!(late.refused.unwrap().code(), Code::Unavailable);
+    assert!(
+        !world.state.networks.contains_key("slow"),
+        "a late copy is not applied again"
+    );
+    assert!(
+        encode(&world.state).len() < 4000,
+        "what nobody needs is forgotten"
+    );
+}
+
+#[test]
+fn the_proposer_that_was_silent_longest_is_forgotten() {
+    let mut world = World::new();
+    for proposer in 1..1000 {
+        let ticket = Ticket {
+            proposer,
+            number: 1,
+            first_waiting: 1,
+        };
+        let command = create(&world, "app", ticket);
+        world.state.apply(world.state.index + 1, &command);
+    }
+    let known = world.state.answers.records().len();
+    assert!((100..1000).contains(&known), "{known}");
+}

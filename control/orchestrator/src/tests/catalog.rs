@@ -1,0 +1,126 @@
+//! Checks that nodes which follow the leader's catalog always have the items that `assign` defines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use prost::Message;
+use skep_model::*;
+
+use super::world::{World, node, service_spec};
+use crate::assign::catalog::Catalog;
+use crate::assign::view::View;
+use crate::assign::{assign, is_withdrawn};
+use crate::network::encryption;
+use crate::state::ClusterState;
+
+/// The changes as a node has them after their way over the network.
+pub fn received(changes: &ItemChanges) -> ItemChanges {
+    let bytes = changes.encode_to_vec();
+    assert_eq!(bytes.len(), changes.encoded_len());
+    ItemChanges::decode(&bytes[..]).unwrap()
+}
+
+/// A catalog, and what each node was told from it.
+#[derive(Default)]
+pub struct Followers {
+    catalog: Catalog,
+    nodes: BTreeMap<String, (View, Items)>,
+}
+
+impl Followers {
+    /// Tells a node what has changed, as the leader does, and returns the node's items. Also checks that nothing needless was sent.
+    pub fn tell(&mut self, state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
+        self.catalog.follow(state);
+        self.catalog.release(released);
+        let withdrawn = state.tasks.values().filter(|task| is_withdrawn(task));
+        assert!(self.catalog.withdrawn().keys().eq(withdrawn.map(|task| &task.id)));
+        let (view, items) = self.nodes.entry(node_id.to_string()).or_default();
+        let mut changes = ItemChanges::default();
+        if !self.catalog.is_current(node_id, view) {
+            let next = self.catalog.view(node_id);
+            changes = received(&view.changes_to(&next));
+            if let Some(kept) = self.catalog.kept_peers(&view.peers_digest()) {
+                let mut resumed = items.kept_peers();
+                resumed.apply(&received(&kept.changes_to(&next)));
+                assert_eq!(
+                    resumed,
+                    assign(state, node_id, released),
+                    "a new session of {node_id}"
+                );
+            }
+            *view = next;
+        }
+        let expected = assign(state, node_id, released);
+        assert_eq!(changes, items.changes_to(&expected), "the changes for {node_id}");
+        items.apply(&changes);
+        assert_eq!(*items, expected);
+        expected
+    }
+}
+
+/// Each step changes the items of `n1`, although no task of `n1` changes.
+#[test]
+fn items_follow_the_other_objects_that_they_depend_on() {
+    let mut world = World::new();
+    for id in ["n1", "n2"] {
+        let mut node = node(id);
+        node.description
+            .as_mut()
+            .unwrap()
+            .tunnel_keys
+            .push(TunnelKey::default());
+        world.apply(Change::CreateNode(CreateNode { node }));
+    }
+    let mut spec = NetworkSpec {
+        name: "app".into(),
+        ..NetworkSpec::default()
+    };
+    spec.options.insert(encryption::OPTION.into(), String::new());
+    world.apply(Change::CreateNetwork(CreateNetwork {
+        id: "app".into(),
+        spec,
+    }));
+    let mut spec = service_spec("web", 1);
+    spec.task.networks.push(NetworkAttachmentConfig {
+        target: "app".into(),
+        ..Default::default()
+    });
+    world.apply(Change::CreateService(CreateService {
+        id: "web".into(),
+        spec,
+    }));
+    world.settle();
+    let mut state = world.state;
+    let mut task = Task::clone(state.tasks.values().next().unwrap());
+    task.spec.container.secrets.push(PayloadReference {
+        id: "key".into(),
+        ..Default::default()
+    });
+    state.tasks.insert(task.id.clone(), Arc::new(task.clone()));
+    // This task is in no table, so it has no endpoint. Its node hosts the network all the same.
+    (task.id, task.node_id, task.desired_state) = ("other".into(), "n2".into(), TaskState::Shutdown as i32);
+    let steps: [&dyn Fn(&mut ClusterState); 5] = [
+        &|state| drop(state.secrets.insert("key".into(), Arc::default())),
+        &|state| drop(state.secrets.remove("key")),
+        &|state| {
+            drop(
+                state
+                    .services
+                    .edit("web")
+                    .unwrap()
+                    .spec
+                    .labels
+                    .insert("skep.drain".into(), "77s".into()),
+            )
+        },
+        &|state| drop(state.tasks.insert("other".into(), Arc::new(task.clone()))),
+        &|state| drop(state.tasks.remove("other")),
+    ];
+    let mut followers = Followers::default();
+    let mut items = followers.tell(&state, "n1", &BTreeSet::new());
+    for (number, step) in steps.into_iter().enumerate() {
+        step(&mut state);
+        let before = std::mem::replace(&mut items, followers.tell(&state, "n1", &BTreeSet::new()));
+        assert_ne!(before, items, "step {number}");
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests scheduled services during leader failures. Each scheduled time must get exactly one run, even if several leaders plan it.
+
+use proptest::prelude::*;
+use skep_model::*;
+
+use super::world::*;
+use crate::cron::{ADOPTS, SCHEDULE};
+use crate::plan::{Plan, Rest};
+
+const DEATHS: usize = 100;
+
+/// A leader dies just as a run is due. This says what happens to the leader's last plan.
+#[derive(Clone, Copy, Debug)]
+enum Fate {
+    Lost,
+    /// The plan is committed before the next leader plans.
+    Committed,
+    /// The plan is committed after the next leader has made its own plan.
+    Late,
+    /// Only the plan's first entry is committed.
+    Torn,
+}
+
+fn fates() -> impl Strategy<Value = Vec<(Fate, i64)>> {
+    let fate = prop::sample::select(vec![Fate::Lost, Fate::Committed, Fate::Late, Fate::Torn]);
+    // The managers' clocks differ by a few seconds.
+    prop::collection::vec((fate, -3i64..=3), DEATHS)
+}
+
+fn commit(world: &mut World, plan: &Plan, entries: usize) {
+    for change in plan.changes().into_iter().take(entries) {
+        world.apply(change);
+    }
+}
+
+/// Kills the leader. `ahead` is the offset of the next leader's clock, in seconds.
+fn die(world: &mut World, fate: Fate, ahead: i64) {
+    let old = world.next_plan();
+    match fate {
+        Fate::Committed => commit(world, &old, usize::MAX),
+        Fate::Torn => commit(world, &old, 1),
+        Fate::Lost | Fate::Late => {}
+    }
+    world.rest = Rest::default();
+    world.now += ahead * SECOND;
+    let new = world.next_plan();
+    if matches!(fate, Fate::Late) {
+        commit(world, &old, usize::MAX);
+    }
+    commit(world, &new, usize::MAX);
+    world.now += 3 * SECOND;
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_tick_has_one_run_though_a_hundred_leaders_die(fates in fates()) {
+        let mut world = World::new();
+        world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+        let mut spec = service_spec("job", 0);
+        spec.labels.insert(SCHEDULE.to_string(), "* * * * *".to_string());
+        spec.labels.insert("skep.cron.history".to_string(), "200".to_string());
+        world.apply(Change::CreateService(CreateService { id: "job".into(), spec }));
+        let first = world.settle().expect("it has a next run");
+        let mut started = 0;
+        for (number, (fate, ahead)) in fates.into_iter().enumerate() {
+            world.now = first + i64::try_from(number).unwrap() * 60 * SECOND;
+            die(&mut world, fate, ahead);
+            world.settle();
+            started += world.state.tasks.values().filter(|task| task.status.state == TaskState::Running as i32).count();
+            world.report("job.1", TaskState::Complete);
+            world.settle();
+        }
+        prop_assert_eq!(started, DEATHS);
+        let runs = &world.state.services["job"].cron.as_ref().unwrap().runs;
+        let ticks: Vec<Timestamp> = runs.iter().map(|run| run.tick).collect();
+        let expected: Vec<Timestamp> = (0..DEATHS).map(|n| first + i64::try_from(n).unwrap() * 60 * SECOND).collect();
+        prop_assert_eq!(ticks, expected);
+        prop_assert!(runs.iter().all(|run| run.state() == RunState::Complete));
+    }
+}
+
+#[test]
+fn jobs_are_started_by_the_swarm_or_by_swarm_cronjob() {
+    let mut world = World::new();
+    let create = || {
+        let mut spec = service_spec("cronjob", 1);
+        spec.task.container.image = "crazymax/swarm-cronjob".to_string();
+        Change::CreateService(CreateService {
+            id: "cronjob".into(),
+            spec,
+        })
+    };
+    let mut spec = ClusterSpec::default();
+    spec.labels.insert(ADOPTS.to_string(), "on".to_string());
+    let switch = Change::UpdateCluster(UpdateCluster {
+        spec: Some(spec),
+        ..Default::default()
+    });
+    assert_eq!(world.apply(create()).refused, None);
+    let refused = world.apply(switch.clone()).refused.unwrap();
+    assert!(
+        refused.message.contains("docker service rm cronjob"),
+        "{refused:?}"
+    );
+    world.apply(Change::RemoveService(RemoveService { id: "cronjob".into() }));
+    assert_eq!(world.apply(switch).refused, None);
+    let refused = world.apply(create()).refused.unwrap();
+    assert!(refused.message.contains("skep cron off"), "{refused:?}");
+}

@@ -1,0 +1,166 @@
+//! Tests join tokens that expire, and nodes that join but never open a session.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::world::*;
+use crate::newcomers::{PATIENCE, overdue};
+
+fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: Option<u32>) -> Applied {
+    world.apply(Change::CreateJoinToken(CreateJoinToken {
+        token: JoinToken {
+            id: id.into(),
+            role: Role::Worker as i32,
+            expires_at,
+            uses_left,
+            ..Default::default()
+        },
+    }))
+}
+
+/// Lets a node try to join with the token. Returns whether the node was accepted.
+fn joins(world: &mut World, id: &str, token: &str) -> bool {
+    let node = Node {
+        state: NodeState::Unknown as i32,
+        join_token: token.into(),
+        ..node(id)
+    };
+    let before = world.state.last_node_index;
+    let applied = world.apply(Change::CreateNode(CreateNode { node }));
+    assert_eq!(applied.refused.is_none(), world.state.last_node_index > before);
+    applied.refused.is_none()
+}
+
+#[test]
+fn the_last_use_of_a_token_is_one_nodes() {
+    let mut world = World::new();
+    let version = world.state.cluster.as_ref().unwrap().meta.version;
+    create_token(&mut world, "t", 0, Some(2));
+    assert!(joins(&mut world, "n1", "t"));
+    assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
+    // Two nodes join with the same token at once. Each node asked a different manager, and both managers accepted the token.
+    assert!(joins(&mut world, "n2", "t"));
+    assert!(!joins(&mut world, "n3", "t"));
+    assert!(!joins(&mut world, "n4", "another"));
+    assert!(joins(&mut world, "n5", ""));
+    let cluster = world.state.cluster.as_ref().unwrap();
+    assert_eq!(
+        cluster.meta.version, version,
+        "no user's update conflicts with it"
+    );
+}
+
+#[test]
+fn a_token_ends_at_its_time_or_when_it_is_removed() {
+    let mut world = World::new();
+    let end = world.now + 10 * SECOND;
+    create_token(&mut world, "short", end, None);
+    create_token(&mut world, "long", 0, None);
+    assert!(joins(&mut world, "n1", "short"));
+    world.now = end;
+    assert!(!joins(&mut world, "n2", "short"));
+    assert!(joins(&mut world, "n3", "long"));
+    let remove = |id: &str| Change::RemoveJoinToken(RemoveJoinToken { id: id.into() });
+    assert!(world.apply(remove("long")).refused.is_none());
+    assert!(world.apply(remove("long")).refused.is_some());
+    assert!(!joins(&mut world, "n4", "long"));
+}
+
+#[test]
+fn a_new_root_ends_all_tokens() {
+    let mut world = World::new();
+    create_token(&mut world, "t", 0, None);
+    let rotation = RootRotation {
+        ca_cert: "new".into(),
+        ..Default::default()
+    };
+    world.apply(Change::UpdateCluster(UpdateCluster {
+        root_rotation: Some(rotation),
+        ..Default::default()
+    }));
+    world.apply(Change::ReportNode(ReportNode {
+        id: "m1".into(),
+        issuer_digest: Some(crate::root::digest("new")),
+        ..Default::default()
+    }));
+    let finish = FinishRootRotation {
+        ca_cert: "new".into(),
+        ..Default::default()
+    };
+    assert_eq!(world.apply(Change::FinishRootRotation(finish)).refused, None);
+    assert!(!joins(&mut world, "n1", "t"), "it names the old root");
+}
+
+#[test]
+fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
+    let mut world = World::new();
+    let report = |world: &mut World, id: &str, state: NodeState| {
+        world.apply(Change::ReportNode(ReportNode {
+            id: id.into(),
+            state: Some(state as i32),
+            ..Default::default()
+        }));
+    };
+    for id in ["fake", "real"] {
+        assert!(joins(&mut world, id, ""));
+    }
+    report(&mut world, "real", NodeState::Ready);
+    // The one-hour timeout does not start at the join, because the manager that admitted the node may have a different clock.
+    world.now += 5 * PATIENCE;
+    assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
+    for id in ["fake", "real"] {
+        report(&mut world, id, NodeState::Down);
+    }
+    world.now += PATIENCE - SECOND;
+    assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
+    // A second leader also reports the node as down. This does not restart the one-hour timeout.
+    report(&mut world, "fake", NodeState::Down);
+    world.now += SECOND;
+    let members = BTreeSet::from([1]);
+    let found: Vec<&str> = overdue(&world.state, &members, world.now).collect();
+    assert_eq!(found, ["fake"]);
+}
+
+#[test]
+fn a_manager_in_raft_stays_whatever_its_agent_does() {
+    let mut world = World::new();
+    let mut manager = node("m2");
+    manager.spec.role = Role::Manager as i32;
+    manager.state = NodeState::Unknown as i32;
+    let raft_id = world
+        .apply(Change::CreateNode(CreateNode { node: manager }))
+        .raft_id;
+    world.apply(Change::ReportNode(ReportNode {
+        id: "m2".into(),
+        state: Some(NodeState::Down as i32),
+        ..Default::default()
+    }));
+    world.now += PATIENCE;
+    let overdue = |members: &[u64]| {
+        let members = members.iter().copied().collect();
+        overdue(&world.state, &members, world.now).count()
+    };
+    assert_eq!((overdue(&[1, raft_id]), overdue(&[1])), (0, 1));
+}
+
+#[test]
+fn a_swarm_has_one_address_family_between_its_nodes() {
+    let mut world = World::new();
+    let mut join = |id: &str, address: &str, data_path: &str| {
+        let node = Node {
+            address: address.into(),
+            data_path_address: data_path.into(),
+            ..node(id)
+        };
+        world.apply(Change::CreateNode(CreateNode { node })).refused
+    };
+    assert_eq!(join("n1", "2001:db8::1", ""), None);
+    assert!(
+        join("n2", "192.0.2.2", "")
+            .unwrap()
+            .message
+            .contains("this swarm uses IPv6")
+    );
+    assert_eq!(join("n2", "192.0.2.2", "2001:db8::2"), None);
+}

@@ -1,0 +1,52 @@
+//! Tests that subnets are allocated from the pools of `docker swarm init --default-addr-pool`, and that freed subnets return there.
+
+use ipnet::Ipv4Net;
+use proptest::prelude::*;
+use skep_model::*;
+
+use super::world::*;
+use crate::state::{ClusterState, REST};
+
+fn subnets(state: &ClusterState) -> Vec<Ipv4Net> {
+    let configs = state.networks.values().flat_map(|n| &n.ipam);
+    configs.map(|c| c.subnet.parse().unwrap()).collect()
+}
+
+fn create(world: &mut World, id: String) -> bool {
+    let mut spec = NetworkSpec::default();
+    spec.name.clone_from(&id);
+    let change = Change::CreateNetwork(CreateNetwork { id, spec });
+    world.apply(change).refused.is_none()
+}
+
+proptest! {
+    #[test]
+    fn pools_are_used_up_and_filled_again(bits in 24u32..28, more in 0u32..3, removed in any::<prop::sample::Index>()) {
+        let pools = ["172.20.4.0", "10.9.0.0"].map(|start| format!("{start}/{bits}"));
+        let mut world = World::of(Cluster {
+            default_address_pools: pools.to_vec(),
+            subnet_size: bits + more,
+            ..Default::default()
+        });
+        // The ingress network uses the first subnet.
+        let room = (2 << more) - 1;
+        for number in 0..room {
+            let id = format!("n{number}");
+            prop_assert!(create(&mut world, id));
+        }
+        prop_assert!(!create(&mut world, "full".to_string()));
+        let all = subnets(&world.state);
+        let pools = pools.map(|pool| pool.parse::<Ipv4Net>().unwrap());
+        for (n, one) in all.iter().enumerate() {
+            prop_assert!(pools.iter().any(|pool| pool.contains(one)));
+            prop_assert!(all[n + 1..].iter().all(|other| !one.contains(other) && !other.contains(one)));
+        }
+        let id = format!("n{}", removed.index(room));
+        let freed = world.state.networks[&id].ipam[0].subnet.clone();
+        let removed = world.apply(Change::RemoveNetwork(RemoveNetwork { id }));
+        prop_assert!(removed.refused.is_none());
+        world.now += REST;
+        prop_assert!(create(&mut world, "again".to_string()));
+        prop_assert_eq!(&world.state.networks["again"].ipam[0].subnet, &freed);
+    }
+}

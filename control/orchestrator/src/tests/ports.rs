@@ -1,0 +1,117 @@
+//! Tests the swarm's limit on published ports. Also tests client affinity, which sends a client to the same task every time.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use prost::Message;
+use skep_model::*;
+
+use super::allow::{ask, create, limited, set_default, swarm, update};
+use super::world::*;
+use crate::assign::assign;
+use crate::gateway;
+use crate::network::affinity;
+
+fn range(name: &str, protocol: Protocol, numbers: Range<u32>) -> ServiceSpec {
+    let mut spec = service_spec(name, 1);
+    let ports = numbers.map(|number| PortConfig {
+        protocol: protocol as i32,
+        target_port: number,
+        published_port: number,
+        ..Default::default()
+    });
+    spec.endpoint.get_or_insert_default().ports = ports.collect();
+    spec
+}
+
+fn change(world: &mut World, spec: ServiceSpec) -> Result<(), String> {
+    let change = update(world, spec);
+    ask(world, change)
+}
+
+#[test]
+fn ports_are_refused_where_no_room_is_left() {
+    let mut world = swarm();
+    let udp = |name, numbers| range(name, Protocol::Udp, numbers);
+    ask(&mut world, create(udp("one", 10_000..20_000))).unwrap();
+    ask(&mut world, create(udp("two", 20_000..30_000))).unwrap();
+    let error = ask(&mut world, create(udp("three", 53..54))).unwrap_err();
+    assert!(
+        error.contains("limit of the swarm is 20000, and other services have 20000"),
+        "{error}"
+    );
+    let error = change(&mut world, udp("one", 9_999..20_000)).unwrap_err();
+    assert!(error.contains("no room for 10001 published UDP ports"), "{error}");
+    let error = change(&mut world, udp("one", 10_001..20_001)).unwrap_err();
+    assert!(
+        error.contains("port '20000' is already in use by service 'two'"),
+        "{error}"
+    );
+    change(&mut world, udp("one", 40_000..50_000)).unwrap();
+    ask(&mut world, create(range("tcp", Protocol::Tcp, 10_000..20_000))).unwrap();
+}
+
+#[test]
+fn ten_thousand_services_fit_into_a_message() {
+    let mut world = swarm();
+    let one = |name: &str, port| limited(name, port, PublishMode::Ingress, None);
+    ask(&mut world, create(one("first", 1))).unwrap();
+    // Insert copies of the service directly into the state. `apply` would be slow, because it scans all services for each new one.
+    let first = Service::clone(&world.state.services["first"]);
+    for port in 2..10_000 {
+        let mut service = first.clone();
+        (service.id, service.ports[0].published_port) = (format!("{port:025}"), port);
+        world.state.services.insert(service.id.clone(), Arc::new(service));
+    }
+    let default = |count: u32| {
+        let networks: Vec<String> = (0..count).map(|n| format!("2001:db8:{n}::/48")).collect();
+        set_default(&networks.join(","))
+    };
+    let error = ask(&mut world, default(101)).unwrap_err();
+    assert!(
+        error.contains("for 9999 services, the limit is 100 networks"),
+        "{error}"
+    );
+    ask(&mut world, default(100)).unwrap();
+    ask(&mut world, create(one("last", 10_000))).unwrap();
+    let error = ask(&mut world, create(one("more", 10_001))).unwrap_err();
+    assert!(error.contains("for 10001 services"), "{error}");
+    let items = assign(&world.state, "n1", &BTreeSet::new());
+    assert_eq!(items.published.len(), 10_000);
+    let bytes: usize = items.published.values().map(Message::encoded_len).sum();
+    assert!(bytes < MAX_MESSAGE / 2, "{bytes}");
+}
+
+#[test]
+fn the_gateway_keeps_a_client_at_one_task() {
+    let mut world = swarm();
+    let spec = |name: &str, port, affinity: Option<&str>| {
+        let mut spec = limited(name, port, PublishMode::Ingress, None);
+        let label = affinity.map(|text| (affinity::LABEL.to_string(), text.to_string()));
+        spec.labels.extend(label);
+        if name == "gateway" {
+            spec.task.container.image = gateway::IMAGE.to_string();
+        }
+        spec
+    };
+    let by_client = |world: &World| {
+        let items = assign(&world.state, "n1", &BTreeSet::new());
+        ["gateway", "web"].map(|name| items.published[name].by_client)
+    };
+    ask(&mut world, create(spec("gateway", 80, None))).unwrap();
+    ask(&mut world, create(spec("web", 81, Some("none")))).unwrap();
+    assert_eq!(by_client(&world), [true, false]);
+    for (affinity, is_by_client) in [(None, false), (Some("client"), true)] {
+        let mut behind = spec("gateway", 80, affinity);
+        let proxies = ("skep.gateway.trusted-ips".to_string(), "10.0.0.0/8".to_string());
+        behind.labels.extend([proxies]);
+        change(&mut world, behind).unwrap();
+        assert_eq!(by_client(&world), [is_by_client, false]);
+    }
+    change(&mut world, spec("gateway", 80, Some("none"))).unwrap();
+    change(&mut world, spec("web", 81, Some("client"))).unwrap();
+    assert_eq!(by_client(&world), [false, true]);
+    let error = change(&mut world, spec("web", 81, Some("ip"))).unwrap_err();
+    assert!(error.contains("affinity=ip: expected client or none"), "{error}");
+}

@@ -1,0 +1,169 @@
+//! Tests that the swarm replaces the probe key when a node leaves with knowledge of that key.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use super::world::*;
+use crate::assign::assign;
+use crate::network::probe_key::next;
+
+/// A simulated leader. `tables` maps each connected node to the Raft index that the node has applied.
+struct Turning {
+    world: World,
+    tables: BTreeMap<String, u64>,
+    keys: u8,
+}
+
+impl Turning {
+    fn new() -> Turning {
+        let mut world = World::of(Cluster {
+            probe_key: vec![0; 32],
+            ..Default::default()
+        });
+        for id in ["n1", "n2", "n3"] {
+            world.apply(Change::CreateNode(CreateNode { node: node(id) }));
+        }
+        let mut turning = Turning {
+            world,
+            tables: BTreeMap::new(),
+            keys: 0,
+        };
+        for id in ["m1", "n1", "n2", "n3"] {
+            turning.report(id, NodeState::Ready, false);
+        }
+        turning
+    }
+
+    fn report(&mut self, id: &str, state: NodeState, left: bool) {
+        self.world.apply(Change::ReportNode(ReportNode {
+            id: id.into(),
+            state: Some(state as i32),
+            leaves: left,
+            ..Default::default()
+        }));
+    }
+
+    fn remove(&mut self, id: &str) {
+        let force = true;
+        self.world
+            .apply(Change::RemoveNode(RemoveNode { id: id.into(), force }));
+        self.tables.remove(id);
+    }
+
+    fn acknowledge(&mut self, ids: &[&str]) {
+        for id in ids {
+            self.tables.insert(id.to_string(), self.world.state.index);
+        }
+    }
+
+    /// Lets the leader take the next step of the key rotation, if a step is due. Returns whether the leader took a step.
+    fn look(&mut self) -> bool {
+        let Some(done) = next(&self.world.state, &self.tables) else {
+            return false;
+        };
+        self.keys += 1;
+        let key = vec![self.keys; 32];
+        let applied = self.world.apply(Change::TurnProbeKey(TurnProbeKey { done, key }));
+        assert_eq!(applied.refused, None);
+        true
+    }
+
+    /// The first byte of the signing key, and the first byte of the other key that nodes accept.
+    fn told(&self) -> (u8, Option<u8>) {
+        let items = assign(&self.world.state, "m1", &Default::default());
+        let swarm = items.swarm.expect("the swarm");
+        (swarm.probe_key[0], swarm.other_probe_key.first().copied())
+    }
+}
+
+#[test]
+fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
+    let mut swarm = Turning::new();
+    assert!(!swarm.look(), "all who know it are nodes");
+    swarm.acknowledge(&["m1", "n1", "n2", "n3"]);
+    swarm.remove("n3");
+    assert!(swarm.look());
+    assert_eq!(
+        swarm.told(),
+        (0, Some(1)),
+        "known to all before anybody signs with it"
+    );
+    swarm.acknowledge(&["m1", "n1"]);
+    assert!(!swarm.look(), "n2 would not hear who signs with it");
+    swarm.acknowledge(&["n2"]);
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (1, Some(0)));
+    swarm.acknowledge(&["m1", "n2"]);
+    assert!(!swarm.look(), "n1 signs with the old one");
+    // n1 dies. The rotation stops waiting for n1 once n1 is marked as down.
+    swarm.tables.remove("n1");
+    assert!(!swarm.look());
+    swarm.report("n1", NodeState::Down, false);
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (1, None));
+    swarm.acknowledge(&["m1", "n2"]);
+    assert!(!swarm.look());
+}
+
+#[test]
+fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
+    let mut swarm = Turning::new();
+    swarm.report("n3", NodeState::Down, true);
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (0, Some(1)));
+    // No node signs with the new key yet, so a third key replaces it.
+    swarm.remove("n2");
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (0, Some(2)));
+    swarm.acknowledge(&["m1", "n1"]);
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (2, Some(0)));
+    // The new key is already in use, so this rotation finishes before the next rotation begins.
+    swarm.remove("n1");
+    assert!(!swarm.look());
+    swarm.acknowledge(&["m1"]);
+    let mut told = Vec::new();
+    while swarm.look() {
+        told.push(swarm.told());
+        swarm.acknowledge(&["m1"]);
+    }
+    assert_eq!(told, [(2, None), (2, Some(5)), (5, Some(2)), (5, None)]);
+}
+
+#[test]
+fn who_was_never_in_session_knows_no_key() {
+    let mut swarm = Turning::new();
+    for id in ["new", "fake"] {
+        let mut node = node(id);
+        node.state = NodeState::Unknown as i32;
+        swarm.world.apply(Change::CreateNode(CreateNode { node }));
+    }
+    swarm.remove("fake");
+    assert!(!swarm.look());
+    swarm.remove("n3");
+    assert!(swarm.look());
+    swarm.acknowledge(&["m1", "n1", "n2"]);
+    assert!(swarm.look(), "it is not waited for");
+    // The new node connects in the middle of the key rotation.
+    swarm.report("new", NodeState::Ready, false);
+    swarm.acknowledge(&["m1", "n1", "n2"]);
+    assert!(!swarm.look());
+    swarm.acknowledge(&["new"]);
+    assert!(swarm.look());
+    assert_eq!(swarm.told(), (1, None));
+}
+
+#[test]
+fn a_step_that_another_leader_took_is_not_taken_twice() {
+    let mut swarm = Turning::new();
+    swarm.remove("n3");
+    assert!(swarm.look());
+    let late = TurnProbeKey {
+        done: 0,
+        key: vec![9; 32],
+    };
+    let applied = swarm.world.apply(Change::TurnProbeKey(late));
+    assert!(applied.refused.is_some());
+    assert_eq!(swarm.told(), (0, Some(1)));
+}

@@ -1,0 +1,76 @@
+//! The script commands for moves of volumes. A move's id is a name that the script chooses.
+
+use skep_model::*;
+
+use super::super::world::*;
+use crate::volume::moves::{Users, items};
+
+/// Returns the change for a `move` command, or the reason why the API would refuse it.
+pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
+    let state = &world.state;
+    match words {
+        ["start", id, volume, from, to] => start(world, id, volume, from, to),
+        ["cancel", id] => Ok(Change::CancelMove(CancelMove { id: id.to_string() })),
+        ["report", id, node_id, word] => {
+            let of = &state.volume_moves[*id];
+            let mut status = if of.from == *node_id {
+                &of.source
+            } else {
+                &of.target
+            }
+            .clone();
+            match *word {
+                "ready" => status.is_ready = true,
+                "complete" => status.is_complete = true,
+                "done" => status.is_done = true,
+                error => status.error = error.replace('_', " "),
+            }
+            let (id, node_id) = (id.to_string(), node_id.to_string());
+            Ok(Change::ReportMove(ReportMove { id, node_id, status }))
+        }
+        _ => panic!("unknown command: move {words:?}"),
+    }
+}
+
+/// Checks a move as the API does.
+pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Result<Change, String> {
+    let group = Users::on(&world.state, from).group(&[volume.to_string()]);
+    if let Some(reason) = group
+        .failed_precondition()
+        .or_else(|| group.unschedulable_reason(&world.state.nodes[to], &[]))
+    {
+        return Err(reason);
+    }
+    let moves = vec![VolumeMove {
+        id: id.to_string(),
+        services: group.services().into_iter().map(str::to_string).collect(),
+        volumes: group.volumes.iter().cloned().collect(),
+        from: from.to_string(),
+        to: to.to_string(),
+        ..VolumeMove::default()
+    }];
+    Ok(Change::StartMoves(StartMoves { moves }))
+}
+
+/// One line for the newest state of each move, with the nodes that are told of the move.
+pub fn show(world: &World) -> String {
+    let state = &world.state;
+    let line = |of: &VolumeMove| {
+        let nodes = state.nodes.keys().map(String::as_str);
+        let reported: Vec<&str> = nodes
+            .filter(|node| items(state, node).iter().any(|item| item.id == of.id))
+            .collect();
+        let (volumes, services) = (of.volumes.join(","), of.services.join(","));
+        let line = format!(
+            "{} {volumes} of [{services}] {} -> {}: {}, told [{}] {}",
+            of.id,
+            of.from,
+            of.to,
+            of.phase().word(),
+            reported.join(","),
+            of.error
+        );
+        format!("{}\n", line.trim_end())
+    };
+    state.volume_moves.values().map(|of| line(of)).collect()
+}

@@ -1,0 +1,65 @@
+//! Tests version conflicts. An update carries the object version that the user last saw, and is refused if another user's update came
+//! first. A status report from a node does not cause a conflict.
+
+use skep_model::*;
+
+use super::world::*;
+
+#[test]
+fn only_users_are_in_each_other_s_way() {
+    let mut world = World::new();
+    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let seen = world.state.nodes["n1"].clone();
+    // A node's report raises the version of the node's record. Such reports arrive all the time.
+    world.apply(Change::ReportNode(ReportNode {
+        id: "n1".into(),
+        state: Some(NodeState::Ready as i32),
+        ..Default::default()
+    }));
+    assert_ne!(world.state.nodes["n1"].meta.version, seen.meta.version);
+    let mut update = |availability: Availability| {
+        let spec = NodeSpec {
+            availability: availability as i32,
+            ..seen.spec.clone()
+        };
+        let applied = world.apply(Change::UpdateNode(UpdateNode {
+            id: "n1".into(),
+            version: seen.meta.version,
+            spec,
+        }));
+        applied.refused.map(|refused| refused.message)
+    };
+    assert_eq!(update(Availability::Drain), None);
+    let refused = update(Availability::Active);
+    assert_eq!(refused.as_deref(), Some("update out of sequence"));
+}
+
+#[test]
+fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
+    let mut world = World::new();
+    let (id, spec) = ("s1".to_string(), service_spec("web", 1));
+    world.apply(Change::CreateService(CreateService { id: id.clone(), spec }));
+    let save = |version| {
+        Change::UpdateService(UpdateService {
+            id: id.clone(),
+            version,
+            spec: service_spec("web", 2),
+            rollback: false,
+        })
+    };
+    assert_eq!(
+        world.apply(save(world.state.services[&id].meta.version)).refused,
+        None
+    );
+    let seen = world.state.services[&id].meta.version;
+    let action = Some(TaskAction::UpdateStatus(SetUpdateStatus {
+        service_id: id.clone(),
+        rollback: true,
+        ..Default::default()
+    }));
+    let steps = vec![TaskStep { action }];
+    world.apply(Change::PlanTasks(PlanTasks { steps }));
+    assert_eq!(world.state.services[&id].spec, service_spec("web", 1));
+    let refused = world.apply(save(seen)).refused.map(|refused| refused.message);
+    assert_eq!(refused.as_deref(), Some("update out of sequence"));
+}

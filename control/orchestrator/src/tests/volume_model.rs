@@ -1,0 +1,168 @@
+//! A model test of the rule for volumes (`core/volume_records.rs`). Histories of what people and hosts do run through the real
+//! planners, `apply`, and the nodes' side of the rule. Afterwards, a simulated person follows the printed advice until all tasks run.
+//!
+//! `oracle.rs` keeps its own record of the newest data, and checks each start of a task. `host.rs` simulates the agents, and
+//! `events.rs` the people. `PROPTEST_CASES=100000` runs more histories, and `PROPTEST_RNG_SEED` other ones.
+
+mod cases;
+mod events;
+mod host;
+mod oracle;
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use skep_model::*;
+
+use super::world::{World, node};
+use crate::snapshot::{decode, encode};
+use crate::state::{ClusterState, is_wanted};
+use crate::volume::backups::due;
+use crate::volume::replication;
+use events::{Event, event};
+use host::{Host, Snapshot};
+use oracle::Oracle;
+
+const HOSTS: usize = 4;
+/// The number of rounds after which the swarm counts as settled, if it has not settled by itself.
+const MAX_ROUNDS: usize = 24;
+
+struct Model {
+    world: World,
+    hosts: Vec<Host>,
+    repository: Vec<Snapshot>,
+    oracle: Oracle,
+    /// The state that `skep backup` has saved.
+    saved_state: Option<ClusterState>,
+    /// False takes the rule out: the managers keep no records, so nodes use whatever they have.
+    has_rule: bool,
+    last_id: u64,
+}
+
+impl Model {
+    fn new(has_rule: bool) -> Model {
+        let mut model = Model {
+            world: World::new(),
+            hosts: (0..HOSTS).map(|_| Host::default()).collect(),
+            repository: Vec::new(),
+            oracle: Oracle::default(),
+            saved_state: None,
+            has_rule,
+            last_id: 0,
+        };
+        (0..HOSTS).for_each(|host| model.join(host));
+        model
+    }
+
+    fn new_id(&mut self, prefix: &str) -> String {
+        self.last_id += 1;
+        format!("{prefix}{}", self.last_id)
+    }
+
+    /// Returns whether the change was accepted.
+    fn apply(&mut self, change: Change) -> bool {
+        let applied = self.world.apply(change);
+        self.world.log.clear();
+        if !self.has_rule {
+            self.world.state.volumes.clear();
+        }
+        applied.refused.is_none()
+    }
+
+    /// The host joins as a new node.
+    fn join(&mut self, host: usize) {
+        let id = self.new_id("n");
+        let mut node = node(&id);
+        node.description.get_or_insert_default().hostname = format!("h{host}");
+        assert!(self.apply(Change::CreateNode(CreateNode { node })));
+        self.hosts[host].node_id = id;
+    }
+
+    /// The leader and each host take one step.
+    fn round(&mut self) {
+        self.world.now += SECOND;
+        let (state, now) = (self.world.state.clone(), self.world.now);
+        let mut changes = self.world.next_plan().changes();
+        changes.extend(due::changes(&state, now, &mut || self.new_id("j")));
+        changes.extend(
+            replication::plan::plan(&state, now, &mut || self.new_id("c")).map(Change::PlanReplication),
+        );
+        for change in changes {
+            self.apply(change);
+        }
+        for of in state.volume_moves.values().filter(|of| !of.phase().is_decided()) {
+            if self.world.state.volume_moves[&of.id].phase() == MovePhase::Failed
+                && let Some(point) = &of.recovery_point
+                && let Some(contents) = self.copy_contents(&point.replication_id)
+            {
+                contents
+                    .into_values()
+                    .flatten()
+                    .for_each(|data| self.oracle.revoke(data));
+            }
+        }
+        (0..HOSTS).for_each(|host| self.run_host(host));
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..MAX_ROUNDS {
+            let index = self.world.state.index;
+            self.round();
+            if self.world.state.index == index {
+                break;
+            }
+        }
+    }
+
+    /// The errors of the tasks that should run and do not, by task id.
+    fn waiting(&self) -> BTreeMap<String, String> {
+        let tasks = self.world.state.tasks.values();
+        let waiting = tasks.filter(|task| is_wanted(task) && task.status.state() != TaskState::Running);
+        waiting
+            .map(|task| (task.id.clone(), task.status.err.clone()))
+            .collect()
+    }
+
+    /// Returns the violations of the rule.
+    fn play(mut self, history: &[Event]) -> Vec<String> {
+        for event in history {
+            self.handle(event);
+        }
+        self.settle();
+        for _ in 0..12 {
+            if self.waiting().is_empty() || !self.follow_advice(0) {
+                break;
+            }
+            self.settle();
+        }
+        let state = &self.world.state;
+        assert_eq!(&decode(&encode(state)).unwrap(), state);
+        let waiting = self.waiting();
+        if !waiting.is_empty() && self.has_rule {
+            self.oracle
+                .violations
+                .push(format!("tasks still wait: {waiting:?}"));
+        }
+        self.oracle.violations
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 200,
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn tasks_start_only_on_the_newest_data(
+        has_backups: bool,
+        has_copies: bool,
+        events in prop::collection::vec(event(), 1..24),
+    ) {
+        let mut history = vec![Event::Protect { has_backups, has_copies }, Event::Deploy(0), Event::Settle];
+        history.extend(events);
+        prop_assert_eq!(Model::new(true).play(&history), [""; 0]);
+    }
+}

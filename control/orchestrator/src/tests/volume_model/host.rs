@@ -1,0 +1,399 @@
+//! The simulated agents. Each step of theirs is that of `agent/src/volumes/`, `backups/`, `replication/` or `moves/`, on a disk in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::Model;
+use super::oracle::Data;
+use crate::assign::assign;
+use crate::volume::records::node::{self, OnDisk, Step};
+
+/// The data of some volumes at one instant, by name.
+pub type Contents = BTreeMap<String, Option<Data>>;
+
+pub struct Snapshot {
+    pub reference: BackupRef,
+    pub contents: Contents,
+    pub volume_ids: Vec<String>,
+}
+
+#[derive(Clone, Default)]
+pub struct Folder {
+    pub data: Option<Data>,
+    pub marker: Option<VolumeMarker>,
+}
+
+#[derive(Default)]
+pub struct Host {
+    pub node_id: String,
+    pub is_off: bool,
+    pub disk: BTreeMap<String, Folder>,
+    /// The volumes of each running container, by task id.
+    pub running: BTreeMap<String, Vec<String>>,
+    /// By the id of the copy or the move.
+    pub received: BTreeMap<String, Contents>,
+    last_report: ReportVolumes,
+}
+
+impl Host {
+    pub fn data(&self, name: &str) -> Option<Data> {
+        self.disk.get(name)?.data
+    }
+
+    fn on_disk(&self, name: &str) -> OnDisk {
+        let folder = self.disk.get(name);
+        OnDisk {
+            is_external: false,
+            exists: folder.is_some(),
+            has_data: self.data(name).is_some(),
+            marker: folder.and_then(|folder| folder.marker.clone()),
+        }
+    }
+
+    fn mark(&mut self, marker: VolumeMarker) {
+        let folder = self.disk.entry(marker.name.clone()).or_default();
+        folder.marker = Some(marker);
+    }
+
+    fn install(&mut self, contents: Contents) {
+        self.disk.extend(
+            contents
+                .into_iter()
+                .map(|(name, data)| (name, Folder { data, marker: None })),
+        );
+    }
+
+    fn is_in_use(&self, name: &String) -> bool {
+        self.running.values().any(|names| names.contains(name))
+    }
+
+    /// The data for a backup, a copy or a move. `None` if a volume does not have its valid data.
+    fn read(&mut self, items: &Items, names: &[String]) -> Option<Contents> {
+        for item in names.iter().filter_map(|name| items.volumes.get(name)) {
+            match node::step(item, &self.on_disk(&item.expected.name)) {
+                Step::Use => {}
+                Step::Mark => self.mark(item.expected.clone()),
+                _ => return None,
+            }
+        }
+        Some(names.iter().map(|name| (name.clone(), self.data(name))).collect())
+    }
+}
+
+impl Model {
+    pub fn host_of(&self, node_id: &str) -> Option<usize> {
+        self.hosts.iter().position(|host| host.node_id == node_id)
+    }
+
+    pub fn is_member(&self, host: usize) -> bool {
+        let node = self.world.state.nodes.get(&self.hosts[host].node_id);
+        node.is_some_and(|node| !node.has_left)
+    }
+
+    pub fn run_host(&mut self, host: usize) {
+        if self.hosts[host].is_off || !self.is_member(host) {
+            return self.hosts[host].running.clear();
+        }
+        let node_id = self.hosts[host].node_id.clone();
+        if !self.world.state.is_ready(&node_id) {
+            self.world.set_state(&node_id, NodeState::Ready);
+        }
+        let released = BTreeSet::from_iter(self.world.state.tasks.keys().cloned());
+        let items = assign(&self.world.state, &node_id, &released);
+        self.hosts[host]
+            .running
+            .retain(|id, _| items.tasks.contains_key(id));
+        items
+            .tasks
+            .values()
+            .for_each(|task| self.run_task(host, &items, task));
+        items
+            .volume_jobs
+            .values()
+            .for_each(|job| self.run_job(host, &items, job));
+        items
+            .moves
+            .values()
+            .for_each(|of| self.run_move(host, &items, of));
+        items
+            .replications
+            .values()
+            .for_each(|copy| self.run_copy(host, &items, copy));
+        self.report_volumes(host, &items);
+        let Host { running, disk, .. } = &mut self.hosts[host];
+        for name in running.values().flatten() {
+            let folder = disk.entry(name.clone()).or_default();
+            folder.data = folder.data.map(|data| self.oracle.write(data));
+        }
+    }
+
+    fn run_task(&mut self, host: usize, items: &Items, task: &TaskItem) {
+        let names = Vec::from_iter(
+            task.spec
+                .container
+                .mounts
+                .iter()
+                .map(|mount| mount.source.clone()),
+        );
+        let is_running = self.hosts[host].running.contains_key(&task.id);
+        let state = if task.is_leaving() {
+            self.hosts[host].running.remove(&task.id);
+            TaskState::Shutdown
+        } else if is_running {
+            TaskState::Running
+        } else if task.observed_state >= TaskState::Running as i32 {
+            TaskState::Failed
+        } else if !names.iter().all(|name| self.prepare(host, items, name)) {
+            TaskState::Preparing
+        } else if task.desired_state == TaskState::Ready as i32 {
+            TaskState::Ready
+        } else {
+            for name in &names {
+                // Docker creates the volume with the container, and the agent then marks it.
+                self.hosts[host].disk.entry(name.clone()).or_default();
+                assert!(self.prepare(host, items, name));
+                let user = format!("{}.{}", task.service.name, task.slot);
+                let data = self.oracle.start(&user, name, self.hosts[host].data(name));
+                self.hosts[host].disk.entry(name.clone()).or_default().data = Some(data);
+            }
+            self.hosts[host].running.insert(task.id.clone(), names);
+            TaskState::Running
+        };
+        if state as i32 > task.observed_state {
+            self.world.report(&task.id, state);
+        }
+    }
+
+    /// Returns whether a task may use the volume.
+    fn prepare(&mut self, host: usize, items: &Items, name: &String) -> bool {
+        let host = &mut self.hosts[host];
+        let is_swapped = |item: &VolumeJobItem| {
+            item.job.phase() == VolumeJobPhase::Swapping && item.job.volumes.contains(name)
+        };
+        if items.volume_jobs.values().any(is_swapped) {
+            return false;
+        }
+        let Some(item) = items.volumes.get(name) else {
+            return true;
+        };
+        let step = node::step(item, &host.on_disk(name));
+        let data = match step {
+            Step::Use | Step::Create => return true,
+            Step::Wait(_) => return false,
+            Step::Reset | Step::Restore if host.is_in_use(name) => return false,
+            Step::Mark => host.data(name),
+            Step::Reset => None,
+            Step::Restore => {
+                assert!(!items.repositories.is_empty());
+                let mut snapshots = self.repository.iter();
+                snapshots
+                    .find(|snapshot| snapshot.reference.id == item.backup)
+                    .unwrap()
+                    .contents[name]
+            }
+        };
+        host.install([(name.clone(), data)].into());
+        host.mark(VolumeMarker {
+            is_restored: step == Step::Restore,
+            ..item.expected.clone()
+        });
+        true
+    }
+
+    fn run_job(&mut self, host: usize, items: &Items, item: &VolumeJobItem) {
+        let (job, mut status) = (&item.job, VolumeJobStatus::default());
+        let phase = match job.kind() {
+            VolumeJobKind::Backup => match self.save(host, items, job) {
+                Some(id) => {
+                    status.backup = id;
+                    VolumeJobPhase::Done
+                }
+                None => VolumeJobPhase::Failed,
+            },
+            VolumeJobKind::Restore => match self.contents_for(job) {
+                None => VolumeJobPhase::Failed,
+                Some(_) if !item.may_swap => VolumeJobPhase::Swapping,
+                Some(contents) => {
+                    self.accept(&job.node_id, contents.clone());
+                    self.hosts[host].install(contents);
+                    VolumeJobPhase::Done
+                }
+            },
+            VolumeJobKind::Test | VolumeJobKind::Prune => VolumeJobPhase::Done,
+        };
+        if phase != job.phase() {
+            self.apply(Change::ReportVolumeJob(ReportVolumeJob {
+                id: job.id.clone(),
+                node_id: job.node_id.clone(),
+                phase: phase as i32,
+                status,
+            }));
+        }
+    }
+
+    /// The data that a restore puts in place.
+    fn contents_for(&self, job: &VolumeJob) -> Option<Contents> {
+        let mut contents = match &job.recovery_point {
+            Some(instant) => self.copy_contents(&instant.replication_id)?,
+            None => self
+                .repository
+                .iter()
+                .find(|one| one.reference.id == job.backup)?
+                .contents
+                .clone(),
+        };
+        contents.retain(|name, _| job.volumes.contains(name));
+        Some(contents)
+    }
+
+    pub fn copy_contents(&self, id: &str) -> Option<Contents> {
+        self.hosts.iter().find_map(|host| host.received.get(id).cloned())
+    }
+
+    fn save(&mut self, host: usize, items: &Items, job: &VolumeJob) -> Option<String> {
+        let contents = self.hosts[host].read(items, &job.volumes)?;
+        let mut volume_ids = Vec::new();
+        for (name, data) in &contents {
+            if let Some(marker) = &mut self.hosts[host].disk.get_mut(name)?.marker {
+                marker.backup_number = marker.backup_number.max(job.number);
+                volume_ids.push(marker.id.clone());
+            }
+            data.inspect(|data| self.oracle.saved(*data));
+        }
+        let id = self.new_id("b");
+        let reference = BackupRef {
+            id: id.clone(),
+            at: self.world.now,
+            ..BackupRef::default()
+        };
+        self.repository.push(Snapshot {
+            reference,
+            contents,
+            volume_ids,
+        });
+        Some(id)
+    }
+
+    fn run_move(&mut self, host: usize, items: &Items, item: &MoveItem) {
+        let known = &self.world.state.volume_moves[&item.id];
+        let before = if item.is_source {
+            &known.source
+        } else {
+            &known.target
+        }
+        .clone();
+        let mut status = before.clone();
+        match (item.is_source, item.phase()) {
+            (true, MovePhase::Moved) if item.volumes.iter().any(|name| self.hosts[host].is_in_use(name)) => {}
+            (true, MovePhase::Moved) => {
+                self.hosts[host]
+                    .disk
+                    .retain(|name, _| !item.volumes.contains(name));
+                status.is_done = true;
+            }
+            (true, phase) => match (
+                self.hosts[host].read(items, &item.volumes),
+                self.host_of(&item.peer.node_id),
+            ) {
+                (Some(contents), Some(target)) if phase == MovePhase::Sending => {
+                    self.hosts[target].received.insert(item.id.clone(), contents);
+                }
+                (Some(_), _) => status.is_ready = true,
+                (None, _) => status.error = "the data is not valid".to_string(),
+            },
+            (false, MovePhase::Sending) if !status.is_complete => {
+                let host = &mut self.hosts[host];
+                if let Some(contents) = host
+                    .received
+                    .get(item.replication_id.as_ref().unwrap_or(&item.id))
+                    .cloned()
+                {
+                    let replaced = contents
+                        .keys()
+                        .map(|name| (name.clone(), host.data(name)))
+                        .collect();
+                    host.received.insert(format!("replaced-{}", item.id), replaced);
+                    host.install(contents);
+                    status.is_complete = true;
+                } else if item.replication_id.is_some() {
+                    status.error = "the copy is gone".to_string();
+                }
+            }
+            (false, phase @ (MovePhase::Moved | MovePhase::Failed)) => {
+                let replaced = self.hosts[host].received.remove(&format!("replaced-{}", item.id));
+                replaced
+                    .into_iter()
+                    .filter(|_| phase == MovePhase::Failed)
+                    .for_each(|old| self.hosts[host].install(old));
+                status.is_done = true;
+            }
+            (false, _) => status.is_ready = true,
+        }
+        if status != before {
+            let (id, node_id) = (item.id.clone(), self.hosts[host].node_id.clone());
+            self.apply(Change::ReportMove(ReportMove { id, node_id, status }));
+        }
+    }
+
+    /// Makes a round if the last one was a minute ago.
+    fn run_copy(&mut self, host: usize, items: &Items, item: &ReplicationItem) {
+        let Some(copy) = self.world.state.volume_replications.get(&item.id).cloned() else {
+            return;
+        };
+        let holder = self
+            .host_of(&copy.to)
+            .filter(|holder| !self.hosts[*holder].is_off);
+        let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.every;
+        let Some(holder) = holder.filter(|_| is_due) else {
+            return;
+        };
+        let Some(contents) = self.hosts[host].read(items, &item.volumes) else {
+            return;
+        };
+        self.hosts[holder].received.insert(item.id.clone(), contents);
+        let status = ReplicationStatus {
+            port: Some(1),
+            at: self.world.now,
+            ..ReplicationStatus::default()
+        };
+        let (id, node_id) = (item.id.clone(), copy.to.clone());
+        self.apply(Change::ReportReplication(ReportReplication {
+            id,
+            node_id,
+            status,
+        }));
+    }
+
+    fn report_volumes(&mut self, host: usize, items: &Items) {
+        let host = &mut self.hosts[host];
+        let mut report = ReportVolumes {
+            node_id: host.node_id.clone(),
+            scan: items.volume_scans.values().next().map_or(0, |scan| scan.index),
+            ..ReportVolumes::default()
+        };
+        let mut is_recorded = report.scan == 0;
+        for (name, item) in &items.volumes {
+            if item.source() == VolumeSource::Existing && node::step(item, &host.on_disk(name)) == Step::Mark
+            {
+                host.mark(item.expected.clone());
+            }
+            let state = node::state(item, &host.on_disk(name));
+            is_recorded &= state == item.state();
+            report.statuses.push(VolumeStatus {
+                id: item.expected.id.clone(),
+                generation: item.expected.generation,
+                state: state as i32,
+            });
+        }
+        report.markers = host
+            .disk
+            .values()
+            .filter_map(|folder| folder.marker.clone())
+            .collect();
+        if report != host.last_report || !is_recorded {
+            host.last_report = report.clone();
+            self.apply(Change::ReportVolumes(report));
+        }
+    }
+}

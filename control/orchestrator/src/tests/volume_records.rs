@@ -1,0 +1,281 @@
+//! Tests single cases of the rule for volumes. `volume_model.rs` tests random histories.
+
+use skep_model::*;
+
+use super::volume_backups::{accept, add_node, create, faults, items, report, tick, with_database};
+use super::world::World;
+use crate::state::is_wanted;
+use crate::volume::local;
+use crate::volume::records::choice::{self, Choice};
+use crate::volume::records::node::{OnDisk, Step, step};
+
+/// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
+fn saved() -> World {
+    let mut world = with_database();
+    tick(&mut world);
+    report(&mut world, "j1", VolumeJobPhase::Done);
+    add_node(&mut world, "n2");
+    world
+}
+
+fn record(world: &World, name: &str) -> VolumeRecord {
+    choice::find(&world.state, name).unwrap().clone()
+}
+
+/// The node reports these states, and these markers.
+fn scan(world: &mut World, node_id: &str, states: &[(&str, VolumeState)], markers: Vec<VolumeMarker>) {
+    let status = |(name, state): &(&str, VolumeState)| {
+        let VolumeRecord { id, generation, .. } = record(world, name);
+        let state = *state as i32;
+        VolumeStatus {
+            id,
+            generation,
+            state,
+        }
+    };
+    let report = ReportVolumes {
+        node_id: node_id.to_string(),
+        scan: world.state.volume_scans.get(node_id).copied().unwrap_or(0),
+        statuses: states.iter().map(status).collect(),
+        markers,
+    };
+    accept(world, Change::ReportVolumes(report));
+}
+
+/// Lets the task of `db` fail, and returns the error of the next one.
+fn restart(world: &mut World) -> String {
+    world.report("db.1", TaskState::Failed);
+    world.plan();
+    error(world)
+}
+
+fn error(world: &World) -> String {
+    let mut tasks = world.state.tasks.values();
+    tasks.find(|task| is_wanted(task)).unwrap().status.err.clone()
+}
+
+fn sources(world: &World, node_id: &str) -> Vec<VolumeSource> {
+    items(world, node_id)
+        .volumes
+        .values()
+        .map(VolumeItem::source)
+        .collect()
+}
+
+fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Refused> {
+    let change = choice::change(&world.state, &record(world, name), choice, "id".to_string());
+    world.apply(change.unwrap()).refused
+}
+
+fn remove_node(world: &mut World, id: &str) {
+    world.set_state(id, NodeState::Down);
+    let id = id.to_string();
+    accept(world, Change::RemoveNode(RemoveNode { id, force: false }));
+    world.plan();
+}
+
+fn both(state: VolumeState) -> [(&'static str, VolumeState); 2] {
+    [("data", state), ("log", state)]
+}
+
+#[test]
+fn volumes_that_vanish_are_restored_only_for_a_task_and_that_is_reported() {
+    let mut world = saved();
+    assert_eq!(sources(&world, "n1"), [VolumeSource::Wait; 2]);
+    scan(&mut world, "n1", &both(VolumeState::Missing), Vec::new());
+    world.plan();
+    assert!(items(&world, "n1").repositories.is_empty());
+
+    assert_eq!(restart(&mut world), "");
+    assert_eq!(sources(&world, "n1"), [VolumeSource::Backup; 2]);
+    assert_eq!(items(&world, "n1").volumes["data"].backup, "b1");
+    assert_eq!(items(&world, "n1").repositories.len(), 1);
+    let restored = |name| VolumeMarker {
+        is_restored: true,
+        ..record(&world, name).marker()
+    };
+    let markers = vec![restored("data"), restored("log")];
+    scan(&mut world, "n1", &both(VolumeState::InPlace), markers);
+    assert!(items(&world, "n1").repositories.is_empty());
+    assert!(
+        faults(&world)
+            .concat()
+            .contains("volume data was restored on n1 from backup b1")
+    );
+    assert_eq!(choose(&mut world, "data", Choice::Node("n1".to_string())), None);
+    assert_eq!(faults(&world), [""; 0]);
+}
+
+#[test]
+fn one_of_two_volumes_is_not_restored_alone() {
+    let mut world = saved();
+    let states = [("data", VolumeState::Missing), ("log", VolumeState::InPlace)];
+    scan(&mut world, "n1", &states, Vec::new());
+    assert_eq!(
+        restart(&mut world),
+        "volume data is missing on n1, and its backup is from another time than log. Run skep volume choose data CANDIDATE, with one of: \
+         backup (b1, from 1970-01-01 00:16 UTC); empty (no data); node:n1 (keeps log, and starts without data)"
+    );
+    assert_eq!(faults(&world).len(), 1);
+    world.now += 2 * 24 * 3600 * SECOND;
+    assert!(
+        tick(&mut world)
+            .iter()
+            .all(|(kind, _)| *kind != VolumeJobKind::Backup)
+    );
+
+    let backup = record(&world, "data").backup.unwrap();
+    let names = vec!["data".to_string(), "log".to_string()];
+    assert_eq!(choose(&mut world, "data", Choice::Backup(backup, names)), None);
+    assert_eq!(sources(&world, "n1"), [VolumeSource::Backup; 2]);
+}
+
+#[test]
+fn data_under_a_running_task_cannot_be_chosen_away() {
+    let refused = choose(&mut saved(), "data", Choice::Empty).unwrap();
+    assert!(
+        refused.message.contains("service db runs on these volumes"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn a_forgotten_volume_starts_empty() {
+    let mut world = saved();
+    for volume in ["data", "log"].map(str::to_string) {
+        let node_id = "n1".to_string();
+        accept(&mut world, Change::ForgetVolume(ForgetVolume { volume, node_id }));
+    }
+    assert_eq!(restart(&mut world), "");
+    assert_eq!(sources(&world, "n1"), [VolumeSource::Adopt; 2]);
+}
+
+#[test]
+fn a_clone_of_the_host_does_not_replace_the_backup() {
+    let mut world = saved();
+    let markers = ["data", "log"].map(|name| record(&world, name).marker());
+    scan(&mut world, "n2", &[], markers.to_vec());
+    world.now += 3600 * SECOND;
+    remove_node(&mut world, "n1");
+    assert_eq!(sources(&world, "n2"), [VolumeSource::Backup; 2]);
+}
+
+#[test]
+fn a_worker_cannot_claim_a_newer_generation() {
+    let mut world = saved();
+    let mut marker = record(&world, "data").marker();
+    marker.generation += 1000;
+    scan(&mut world, "n2", &[], vec![marker]);
+    assert_eq!(
+        (restart(&mut world), record(&world, "data").node_id),
+        (String::new(), "n1".to_string())
+    );
+}
+
+#[test]
+fn a_restore_does_not_replace_another_volume_of_that_name() {
+    let mut world = saved();
+    create(&mut world, "other", &["data"], |spec| {
+        spec.task.placement.get_or_insert_default().constraints = vec!["node.hostname==n2".to_string()];
+    });
+    world.settle();
+    let other = local::record(&world.state, "n2", "data").unwrap().clone();
+    remove_node(&mut world, "n1");
+    assert_eq!(local::record(&world.state, "n2", "data"), Some(&other));
+    assert!(
+        faults(&world)
+            .concat()
+            .contains("each node has another volume of that name")
+    );
+    add_node(&mut world, "n3");
+    world.plan();
+    assert_eq!(sources(&world, "n3"), [VolumeSource::Backup; 2]);
+}
+
+#[test]
+fn a_new_swarm_takes_over_the_volumes_of_a_lost_one() {
+    let old = saved();
+    let volumes = ["data", "log"].map(|name| record(&old, name)).to_vec();
+    for has_survivor in [false, true] {
+        let mut world = super::volume_backups::world();
+        add_node(&mut world, "n2");
+        let volumes = volumes.clone();
+        let markers = volumes
+            .iter()
+            .filter(|_| has_survivor)
+            .map(VolumeRecord::marker)
+            .collect();
+        accept(&mut world, Change::ImportVolumes(ImportVolumes { volumes }));
+        create(&mut world, "db", &["data", "log"], |_| ());
+        world.plan();
+        assert!(error(&world).contains("has not reported"), "{}", error(&world));
+        scan(&mut world, "m1", &[], Vec::new());
+        scan(&mut world, "n1", &[], Vec::new());
+        scan(&mut world, "n2", &[], markers);
+        world.plan();
+        match has_survivor {
+            true => assert_eq!(world.task("db.1").unwrap().node_id, "n2"),
+            false => assert_eq!(sources(&world, "n1"), [VolumeSource::Backup; 2]),
+        }
+    }
+}
+
+#[test]
+fn a_node_uses_only_data_with_the_expected_marker() {
+    let marker = |id: &str, generation, backup_number| VolumeMarker {
+        id: id.to_string(),
+        generation,
+        backup_number,
+        ..VolumeMarker::default()
+    };
+    let with = |marker| OnDisk {
+        is_external: false,
+        exists: true,
+        has_data: true,
+        marker,
+    };
+    let disks = [
+        OnDisk::default(),
+        with(None),
+        with(Some(marker("other", 9, 9))),
+        with(Some(marker("id", 5, 2))),
+        // A disk that was rolled back, an old generation, the lost generation, and a newer one.
+        with(Some(marker("id", 5, 1))),
+        with(Some(marker("id", 3, 2))),
+        with(Some(marker("id", 4, 2))),
+        with(Some(marker("id", 6, 2))),
+    ];
+    let steps = |source: VolumeSource| {
+        let item = VolumeItem {
+            expected: marker("id", 5, 2),
+            source: source as i32,
+            resumes: 4,
+            ..VolumeItem::default()
+        };
+        let word = |disk| match step(&item, disk) {
+            Step::Wait(_) => "Wait".to_string(),
+            step => format!("{step:?}"),
+        };
+        Vec::from_iter(disks.iter().map(word)).join(" ")
+    };
+    assert_eq!(
+        steps(VolumeSource::Wait),
+        "Wait Wait Wait Use Wait Wait Mark Wait"
+    );
+    assert_eq!(
+        steps(VolumeSource::Adopt),
+        "Create Mark Mark Use Wait Wait Mark Wait"
+    );
+    assert_eq!(
+        steps(VolumeSource::Existing),
+        "Wait Mark Mark Use Mark Mark Mark Wait"
+    );
+    assert_eq!(
+        steps(VolumeSource::Empty),
+        "Reset Reset Reset Use Reset Reset Mark Wait"
+    );
+    assert_eq!(
+        steps(VolumeSource::Backup),
+        "Restore Restore Restore Use Restore Restore Mark Wait"
+    );
+}

@@ -1,0 +1,624 @@
+//! Tests which copies exist, when a copy may be removed, and how a fail-over moves the tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::volume_backups::{accept, add_node, create};
+use super::world::World;
+use crate::assign::assign;
+use crate::faults::{Facts, find};
+use crate::snapshot;
+use crate::state::is_wanted;
+use crate::volume::replication::{failover, labels, plan, policy};
+
+const MINUTE: Nanos = 60 * SECOND;
+
+/// `db` runs on n1, and n2 has a complete copy of its two volumes.
+fn world(change: impl FnOnce(&mut ServiceSpec)) -> World {
+    let mut world = World::new();
+    add_node(&mut world, "n1");
+    create(&mut world, "db", &["data", "log"], change);
+    world.settle();
+    for id in ["n2", "n3"] {
+        add_node(&mut world, id);
+        Arc::make_mut(world.state.nodes.get_mut(id).unwrap()).address = "192.0.2.1".to_string();
+    }
+    set_interval(&mut world, MINUTE);
+    copy_all(&mut world);
+    world
+}
+
+fn set_interval(world: &mut World, every: Nanos) {
+    accept(
+        world,
+        Change::SetReplicationInterval(SetReplicationInterval { every }),
+    );
+    lead(world);
+}
+
+/// Lets the leader decide until it has nothing more to say.
+fn lead(world: &mut World) {
+    for _ in 0..5 {
+        let mut number = world.state.index * 100;
+        let mut new_id = || {
+            number += 1;
+            format!("id{number}")
+        };
+        match plan::plan(&world.state, world.now, &mut new_id) {
+            Some(planned) => accept(world, Change::PlanReplication(planned)),
+            None => return,
+        }
+    }
+    panic!("the leader does not come to rest");
+}
+
+/// Each standby node that is up reports a new recovery point.
+fn copy_all(world: &mut World) {
+    for copy in world.state.volume_replications.clone().values() {
+        let (at, oldest_at) = (world.now, copy.created_at);
+        let status = ReplicationStatus {
+            port: Some(7947),
+            at,
+            changed_at: at,
+            oldest_at,
+            ..ReplicationStatus::default()
+        };
+        if world.state.may_run(&copy.to) {
+            accept(
+                world,
+                Change::ReportReplication(ReportReplication {
+                    id: copy.id.clone(),
+                    node_id: copy.to.clone(),
+                    status,
+                }),
+            );
+        }
+    }
+    lead(world);
+}
+
+fn copies(world: &World) -> Vec<String> {
+    let copies = world.state.volume_replications.values();
+    copies
+        .map(|copy| format!("{} {}>{}", copy.volumes.join(","), copy.from, copy.to))
+        .collect()
+}
+
+fn faults(world: &World) -> String {
+    let facts = Facts {
+        now: world.now / SECOND,
+        ..Facts::default()
+    };
+    let found = find(&world.state, &facts)
+        .into_iter()
+        .filter(|fault| fault.finding.id.starts_with("volume-"));
+    found.map(|fault| format!("{:?}\n", fault.finding)).collect()
+}
+
+fn fail_over(world: &mut World) {
+    let of = failover::propose(&world.state, "n1", &["data".to_string()]).unwrap();
+    accept(
+        world,
+        Change::StartMoves(StartMoves {
+            moves: vec![VolumeMove { id: "m".into(), ..of }],
+        }),
+    );
+}
+
+fn report_move(world: &mut World, node_id: &str, status: MoveStatus) {
+    let id = world.state.volume_moves.keys().next().unwrap().clone();
+    accept(
+        world,
+        Change::ReportMove(ReportMove {
+            id,
+            node_id: node_id.into(),
+            status,
+        }),
+    );
+    world.settle();
+}
+
+fn place(world: &World) -> &str {
+    &world
+        .state
+        .tasks
+        .values()
+        .find(|task| is_wanted(task))
+        .unwrap()
+        .node_id
+}
+
+fn update(world: &mut World, change: impl FnOnce(&mut ServiceSpec)) {
+    let service = &world.state.services["db"];
+    let mut spec = service.spec.clone();
+    change(&mut spec);
+    let update = UpdateService {
+        id: "db".into(),
+        version: service.meta.version,
+        spec,
+        rollback: false,
+    };
+    accept(world, Change::UpdateService(update));
+    world.settle();
+    lead(world);
+}
+
+fn label(name: &'static str, value: &'static str) -> impl FnOnce(&mut ServiceSpec) {
+    move |spec| drop(spec.labels.insert(name.into(), value.into()))
+}
+
+#[test]
+fn linked_volumes_have_one_copy_and_only_its_two_nodes_know() {
+    let world = world(|_| ());
+    assert_eq!(
+        (copies(&world), faults(&world)),
+        (vec!["data,log n1>n2".to_string()], String::new())
+    );
+    let reported = ["n1", "n2", "n3"].map(|id| assign(&world.state, id, &BTreeSet::new()).replications.len());
+    assert_eq!(reported, [1, 1, 0]);
+    assert_eq!(
+        snapshot::decode(&snapshot::encode(&world.state)).unwrap(),
+        world.state
+    );
+}
+
+#[test]
+fn clusters_caches_and_labelled_services_are_left_out_with_a_reason() {
+    let reason = |world: World| {
+        assert_eq!(copies(&world), Vec::<String>::new());
+        policy::on(&world.state, "n1")[0].why_no_standby()
+    };
+    assert!(
+        reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("copies its own data")
+    );
+    assert!(reason(world(label(labels::REPLICATION, "off"))).contains("skep.volume.replication=off"));
+    assert!(reason(world(label("skep.volume.affinity", "false"))).contains("affinity=false"));
+}
+
+#[test]
+fn a_copy_outlives_its_service_by_a_day_and_its_source_by_any_time() {
+    let mut world = world(|_| ());
+    accept(
+        &mut world,
+        Change::RemoveService(RemoveService { id: "db".into() }),
+    );
+    world.settle();
+    lead(&mut world);
+    world.now += 23 * 60 * MINUTE;
+    lead(&mut world);
+    world.set_state("n1", NodeState::Down);
+    world.now += 1000 * 60 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 1);
+    world.set_state("n1", NodeState::Ready);
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 0);
+}
+
+#[test]
+fn switching_off_removes_a_copy_unless_its_source_is_down() {
+    let mut world = world(|_| ());
+    world.set_state("n1", NodeState::Down);
+    (0..2).for_each(|_| set_interval(&mut world, 0));
+    assert_eq!(copies(&world).len(), 1);
+    world.set_state("n1", NodeState::Ready);
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 0);
+}
+
+#[test]
+fn a_standby_that_stays_away_is_replaced_only_when_the_new_copy_is_complete() {
+    let mut world = world(|_| ());
+    world.set_state("n2", NodeState::Down);
+    world.now += 6 * MINUTE;
+    lead(&mut world);
+    assert!(
+        faults(&world).contains("is 6 min old: n2 is down"),
+        "{}",
+        faults(&world)
+    );
+    assert_eq!(copies(&world), ["data,log n1>n2"]);
+    world.now += 5 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 2);
+    copy_all(&mut world);
+    assert_eq!(
+        (copies(&world), faults(&world)),
+        (vec!["data,log n1>n3".to_string()], String::new())
+    );
+}
+
+#[test]
+fn a_restarted_standby_keeps_its_recovery_points_and_their_list_is_bounded() {
+    let mut world = world(|_| ());
+    for _ in 0..1600 {
+        world.now += 10 * SECOND;
+        copy_all(&mut world);
+    }
+    let before = world.state.volume_replications.values().next().unwrap().clone();
+    let report = ReportReplication {
+        id: before.id.clone(),
+        node_id: "n2".into(),
+        ..ReportReplication::default()
+    };
+    accept(&mut world, Change::ReportReplication(report));
+    assert_eq!(world.state.volume_replications[&before.id], before);
+    let ends = (
+        before.recovery_points[0],
+        before.recovery_points[1499],
+        before.recovery_points.len(),
+        before.real_interval,
+    );
+    assert_eq!(ends, (before.created_at, before.standby.at, 1500, 10 * SECOND));
+}
+
+#[test]
+fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
+    let mut world = world(|_| ());
+    assert!(
+        failover::propose(&world.state, "n1", &["data".into()])
+            .unwrap_err()
+            .contains("not down")
+    );
+    world.set_state("n1", NodeState::Down);
+    world.settle();
+    lead(&mut world);
+    assert!(
+        faults(&world).contains("skep volume failover --from n1"),
+        "{}",
+        faults(&world)
+    );
+    let first = find(&world.state, &Facts::default()).remove(0).finding;
+    let first = format!("{first:?}");
+    assert!(
+        first.contains("Its data is on n1, which is down") && first.contains("failover --from n1"),
+        "{first}"
+    );
+    let removal = Change::RemoveNode(RemoveNode {
+        id: "n1".into(),
+        force: true,
+    });
+    assert!(
+        world
+            .apply(removal)
+            .refused
+            .unwrap()
+            .message
+            .contains("skep volume failover")
+    );
+
+    fail_over(&mut world);
+    world.settle();
+    assert_eq!(place(&world), "", "the copy is not unpacked yet");
+    assert!(
+        assign(&world.state, "n2", &BTreeSet::new())
+            .replications
+            .values()
+            .all(|copy| copy.is_paused)
+    );
+    report_move(
+        &mut world,
+        "n2",
+        MoveStatus {
+            is_complete: true,
+            ..MoveStatus::default()
+        },
+    );
+    lead(&mut world);
+    assert_eq!(
+        (place(&world), copies(&world)),
+        ("n2", vec!["data,log n2>n3".to_string()])
+    );
+
+    world.set_state("n1", NodeState::Ready);
+    report_move(
+        &mut world,
+        "n1",
+        MoveStatus {
+            is_done: true,
+            kept: vec!["data.newer".into()],
+            ..MoveStatus::default()
+        },
+    );
+    assert!(
+        faults(&world).contains("n1 has kept data.newer"),
+        "{}",
+        faults(&world)
+    );
+    accept(
+        &mut world,
+        Change::ForgetVolume(ForgetVolume {
+            node_id: String::new(),
+            volume: "data.newer".into(),
+        }),
+    );
+    assert_eq!((faults(&world).as_str(), place(&world)), ("", "n2"));
+}
+
+#[test]
+fn a_source_that_is_back_before_the_decision_keeps_its_task_and_its_copy() {
+    let mut world = world(|_| ());
+    world.set_state("n1", NodeState::Down);
+    world.settle();
+    fail_over(&mut world);
+    world.set_state("n1", NodeState::Ready);
+    world.settle();
+    lead(&mut world);
+    assert!(world.state.volume_moves["m"].error.contains("n1 is back"));
+    assert_eq!((place(&world), copies(&world).len()), ("n1", 1));
+}
+
+#[test]
+fn a_pinned_service_has_a_copy_but_does_not_fail_over() {
+    let mut world = world(|spec| {
+        spec.task.placement.get_or_insert_default().constraints = vec!["node.hostname==n1".into()]
+    });
+    world.set_state("n1", NodeState::Down);
+    world.settle();
+    assert!(
+        faults(&world).contains("skep.volume.unpin=true"),
+        "{}",
+        faults(&world)
+    );
+}
+
+#[test]
+fn only_the_votes_of_both_witnesses_start_a_fail_over_and_the_lost_lease_stays_for_its_node() {
+    let mut world = world(label(labels::FAILOVER, "5m"));
+    let id = world.state.volume_leases.keys().next().unwrap().clone();
+    let report = |world: &mut World, node_id: &str, epoch| {
+        accept(
+            world,
+            Change::ReportLease(ReportLease {
+                id: id.clone(),
+                node_id: node_id.into(),
+                epoch,
+                ..ReportLease::default()
+            }),
+        );
+        lead(world);
+        world.state.volume_moves.len()
+    };
+    report(&mut world, "n1", 1);
+    report(&mut world, "n2", 1);
+    assert_eq!(
+        world.state.volume_leases[&id].terms.epoch, 2,
+        "a vote against a ready node ends the epoch"
+    );
+    report(&mut world, "n1", 2);
+    world.set_state("n1", NodeState::Down);
+    world.settle();
+    let started = [("n2", 1), ("n3", 2), ("n3", 2), ("n2", 2)]
+        .map(|(node_id, epoch)| report(&mut world, node_id, epoch));
+    assert_eq!(started, [0, 0, 0, 1]);
+
+    report_move(
+        &mut world,
+        "n2",
+        MoveStatus {
+            is_complete: true,
+            ..MoveStatus::default()
+        },
+    );
+    world.set_state("n1", NodeState::Ready);
+    lead(&mut world);
+    assert!(assign(&world.state, "n1", &BTreeSet::new()).leases[&id].is_lost);
+    report_move(
+        &mut world,
+        "n1",
+        MoveStatus {
+            is_done: true,
+            ..MoveStatus::default()
+        },
+    );
+    lead(&mut world);
+    assert!(!world.state.volume_leases.contains_key(&id));
+}
+
+#[test]
+fn a_standby_that_is_back_with_an_old_copy_does_not_displace_the_new_one() {
+    let mut world = world(|_| ());
+    world.set_state("n2", NodeState::Down);
+    world.now += 60 * MINUTE;
+    lead(&mut world);
+    world.set_state("n2", NodeState::Ready);
+    let new = world
+        .state
+        .volume_replications
+        .values()
+        .find(|copy| copy.to == "n3")
+        .unwrap()
+        .id
+        .clone();
+    let status = ReplicationStatus {
+        port: Some(1),
+        at: world.now,
+        ..ReplicationStatus::default()
+    };
+    accept(
+        &mut world,
+        Change::ReportReplication(ReportReplication {
+            id: new,
+            node_id: "n3".into(),
+            status,
+        }),
+    );
+    lead(&mut world);
+    assert_eq!(copies(&world), ["data,log n1>n3"]);
+}
+
+#[test]
+fn a_copy_that_was_old_when_its_source_died_takes_over_only_by_hand() {
+    for (silence, is_automatic) in [(5 * MINUTE, false), (59 * MINUTE, true)] {
+        let mut world = world(label(labels::FAILOVER, "5m"));
+        let id = world.state.volume_leases.keys().next().unwrap().clone();
+        world.set_state("n1", NodeState::Down);
+        world.settle();
+        world.now += 60 * MINUTE;
+        for node_id in ["n1", "n2", "n3"].map(String::from) {
+            accept(
+                &mut world,
+                Change::ReportLease(ReportLease {
+                    id: id.clone(),
+                    node_id,
+                    epoch: 1,
+                    silence,
+                    is_expiring: false,
+                }),
+            );
+        }
+        lead(&mut world);
+        assert_eq!(world.state.volume_moves.len(), usize::from(is_automatic));
+        assert_eq!(
+            faults(&world).contains("too old to take over by itself"),
+            !is_automatic
+        );
+    }
+}
+
+#[test]
+fn workers_alone_can_renew_a_lease_and_no_witness_has_the_key_of_another() {
+    let mut world = world(label(labels::FAILOVER, "5m"));
+    let witnesses = |world: &World| {
+        world
+            .state
+            .volume_leases
+            .values()
+            .next()
+            .unwrap()
+            .witnesses
+            .join(",")
+    };
+    for (id, raft_id) in [("n3", 3), ("n4", 4), ("n5", 5), ("n6", 0)] {
+        if id != "n3" {
+            add_node(&mut world, id);
+        }
+        let node = Arc::make_mut(world.state.nodes.get_mut(id).unwrap());
+        (node.raft_id, node.address) = (raft_id, "192.0.2.1".to_string());
+        lead(&mut world);
+        assert_eq!(
+            witnesses(&world),
+            if id == "n6" { "n2,n3,n4,n6" } else { "n2,n3" }
+        );
+    }
+    let key = |id| {
+        assign(&world.state, id, &BTreeSet::new())
+            .leases
+            .into_values()
+            .next()
+            .unwrap()
+            .terms
+            .key
+    };
+    assert_eq!(BTreeSet::from(["n1", "n2", "n3"].map(key)).len(), 3);
+}
+
+#[test]
+fn a_dead_source_is_not_removed_while_its_standby_reboots() {
+    let mut world = world(|_| ());
+    world.set_state("n1", NodeState::Down);
+    world.set_state("n2", NodeState::Down);
+    world.settle();
+    lead(&mut world);
+    let removal = Change::RemoveNode(RemoveNode {
+        id: "n1".into(),
+        force: true,
+    });
+    let error = world.apply(removal.clone()).refused.unwrap().message;
+    assert!(
+        error.contains("Start n2") && error.contains("replication=off"),
+        "{error}"
+    );
+    update(&mut world, label(labels::REPLICATION, "off"));
+    accept(&mut world, removal);
+}
+
+#[test]
+fn a_copy_that_a_label_asked_for_outlives_the_service_by_a_day() {
+    let mut world = world(label(labels::REPLICATION, "on"));
+    set_interval(&mut world, 0);
+    accept(
+        &mut world,
+        Change::RemoveService(RemoveService { id: "db".into() }),
+    );
+    // The leader looks while the task is still running.
+    lead(&mut world);
+    world.settle();
+    world.now += 23 * 60 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 1);
+    world.now += 2 * 60 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 0);
+}
+
+#[test]
+fn the_history_stays_for_a_day_when_a_service_gets_another_volume() {
+    let mut world = world(|_| ());
+    update(&mut world, |spec| {
+        let mounts = &mut spec.task.container.mounts;
+        mounts.push(Mount {
+            source: "new".into(),
+            target: "/new".into(),
+            ..mounts[0].clone()
+        });
+    });
+    copy_all(&mut world);
+    let sorted = |world: &World| Vec::from_iter(BTreeSet::from_iter(copies(world)));
+    assert_eq!(sorted(&world), ["data,log n1>n2", "data,log,new n1>n3"]);
+    world.now += 25 * 60 * MINUTE;
+    copy_all(&mut world);
+    assert_eq!(sorted(&world), ["data,log,new n1>n3"]);
+}
+
+#[test]
+fn a_copy_from_the_future_ages_like_any_other() {
+    let mut world = world(|_| ());
+    let id = world.state.volume_replications.keys().next().unwrap().clone();
+    let status = ReplicationStatus {
+        port: Some(1),
+        at: i64::MAX,
+        ..ReplicationStatus::default()
+    };
+    accept(
+        &mut world,
+        Change::ReportReplication(ReportReplication {
+            id,
+            node_id: "n2".into(),
+            status,
+        }),
+    );
+    world.now += 6 * MINUTE;
+    assert!(faults(&world).contains("is 6 min old"), "{}", faults(&world));
+}
+
+#[test]
+fn data_goes_only_to_allowed_nodes() {
+    let mut world = world(label(labels::NODES, "node.hostname!=n2"));
+    assert_eq!(copies(&world), ["data,log n1>n3"]);
+    let is_paused = |world: &World| {
+        let items = assign(&world.state, "n1", &BTreeSet::new());
+        Vec::from_iter(items.replications.values().map(|copy| copy.is_paused))
+    };
+
+    update(
+        &mut world,
+        label(labels::NODES, "node.role==worker,node.hostname==n4"),
+    );
+    assert_eq!(is_paused(&world), [true]);
+    assert!(
+        faults(&world).contains("allows no other ready node"),
+        "{}",
+        faults(&world)
+    );
+
+    update(&mut world, label(labels::NODES, "all"));
+    assert_eq!(is_paused(&world), [false]);
+
+    update(&mut world, label(labels::NODES, "node.hostname==n2"));
+    world.now += 25 * 60 * MINUTE;
+    copy_all(&mut world);
+    assert_eq!(copies(&world), ["data,log n1>n2"]);
+}

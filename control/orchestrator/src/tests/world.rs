@@ -1,0 +1,303 @@
+//! A simulated swarm for tests. It has a state, a clock, a leader that plans, and nodes that follow their assignments.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::catalog::Followers;
+use crate::assign::assign;
+use crate::check;
+use crate::failures::FailureMemory;
+use crate::plan::{Plan, Rest, plan};
+use crate::state::*;
+
+/// A test fails if the planners have not settled after this many rounds.
+pub const MAX_ROUNDS: usize = 60;
+
+#[derive(Clone)]
+pub struct World {
+    pub state: ClusterState,
+    pub now: Timestamp,
+    pub failures: FailureMemory,
+    pub rest: Rest,
+    pub next_id: u32,
+    pub followers: Rc<RefCell<Followers>>,
+    /// All commands that were applied, so that tests can replay them.
+    pub log: Vec<(u64, Command)>,
+}
+
+impl World {
+    /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a script adds.
+    pub fn new() -> World {
+        World::of(Cluster::default())
+    }
+
+    /// Like [`World::new`], but with the given cluster record.
+    pub fn of(cluster: Cluster) -> World {
+        let mut world = World {
+            state: ClusterState::default(),
+            now: 1_000 * SECOND,
+            failures: FailureMemory::default(),
+            rest: Rest::default(),
+            next_id: 0,
+            followers: Rc::default(),
+            log: Vec::new(),
+        };
+        let mut node = node("m1");
+        node.spec.role = Role::Manager as i32;
+        node.manager_address = "m1:2377".to_string();
+        node.spec.availability = Availability::Drain as i32;
+        let init = InitCluster {
+            cluster: Cluster {
+                id: "swarm".into(),
+                mesh_seed: 7,
+                ..cluster
+            },
+            node,
+            ingress_network_id: "ingress".into(),
+            ingress_subnet: String::new(),
+        };
+        let applied = world.apply(Change::InitCluster(init.into()));
+        assert_eq!(applied.refused, None);
+        world
+    }
+
+    /// Checks and applies a change, as a manager does.
+    pub fn apply(&mut self, change: Change) -> Applied {
+        if let Err(refused) = check::change(&change) {
+            return Applied {
+                refused: Some(refused),
+                ..Default::default()
+            };
+        }
+        let index = self.state.index + 1;
+        let command = Command {
+            now: self.now,
+            change: Some(change),
+            ticket: Some(Ticket {
+                proposer: 1,
+                number: index,
+                first_waiting: index,
+            }),
+        };
+        let applied = self.state.apply(index, &command);
+        self.log.push((index, command));
+        applied
+    }
+
+    /// The states before and after each command since `start`.
+    pub fn history(&self, start: &ClusterState) -> Vec<(ClusterState, ClusterState)> {
+        let mut state = start.clone();
+        let later = self.log.iter().filter(|(index, _)| *index > start.index);
+        later
+            .map(|(index, command)| {
+                let before = state.clone();
+                state.apply(*index, command);
+                (before, state.clone())
+            })
+            .collect()
+    }
+
+    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are skipped ([`Rest`]).
+    pub fn next_plan(&mut self) -> Plan {
+        self.failures.observe(&self.state, self.now);
+        let (plan, next_id) = self.plan_after(&self.rest);
+        let (whole, _) = self.plan_after(&Rest::default());
+        assert_eq!(plan, whole);
+        self.next_id = next_id;
+        self.rest.begin(Arc::new(self.state.clone()), &plan);
+        whole
+    }
+
+    /// Returns the plan and the number of the last id that was generated.
+    fn plan_after(&self, rest: &Rest) -> (Plan, u32) {
+        let mut next = self.next_id;
+        let mut new_id = || {
+            next += 1;
+            format!("t{next:03}")
+        };
+        let plan = plan(&self.state, self.now, &mut new_id, &self.failures, rest);
+        (plan, next)
+    }
+
+    /// Plans until nothing is left to do. Returns the planner's next wake-up time.
+    pub fn plan(&mut self) -> Option<Timestamp> {
+        for _ in 0..MAX_ROUNDS {
+            let plan = self.next_plan();
+            let wake_at = plan.wake_at;
+            let changes = plan.changes();
+            if changes.is_empty() {
+                return wake_at;
+            }
+            for change in changes {
+                self.apply(change);
+            }
+        }
+        panic!("the planners do not come to rest");
+    }
+
+    /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any node reported a change.
+    pub fn obey(&mut self) -> bool {
+        let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
+        let mut acted = false;
+        for node_id in &nodes {
+            if !self.state.may_run(node_id) {
+                continue;
+            }
+            let released: BTreeSet<String> = self.state.tasks.keys().cloned().collect();
+            let items = self.items(node_id, &released);
+            let reports: Vec<TaskReport> = items
+                .tasks
+                .values()
+                .filter_map(|task| self.next_report(task))
+                .collect();
+            acted |= !reports.is_empty();
+            if !reports.is_empty() {
+                let node_id = node_id.clone();
+                self.apply(Change::ReportTasks(ReportTasks { node_id, reports }));
+            }
+        }
+        acted
+    }
+
+    /// A node's items. For some states, also checks that the leader's catalog has the same items. Checking all states takes too long.
+    pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Items {
+        match self.state.index % 8 {
+            0 => self.followers.borrow_mut().tell(&self.state, node_id, released),
+            _ => assign(&self.state, node_id, released),
+        }
+    }
+
+    pub fn next_report(&self, task: &TaskItem) -> Option<TaskReport> {
+        let goal = match TaskState::try_from(task.desired_state).ok()? {
+            TaskState::Ready => TaskState::Ready,
+            TaskState::Running | TaskState::Complete => TaskState::Running,
+            _ => TaskState::Shutdown,
+        };
+        let mut report = report(&task.id, goal, self.now);
+        // The nodes of this world have the volume `nfs` on a server.
+        report.status.is_data_elsewhere = task
+            .spec
+            .container
+            .mounts
+            .iter()
+            .any(|mount| mount.source == "nfs");
+        (task.observed_state < goal as i32).then_some(report)
+    }
+
+    /// Alternates between the planner and the nodes until neither has anything to do.
+    pub fn settle(&mut self) -> Option<Timestamp> {
+        for _ in 0..MAX_ROUNDS {
+            let wake_at = self.plan();
+            if !self.obey() {
+                return wake_at;
+            }
+        }
+        panic!("the swarm does not come to rest");
+    }
+
+    /// Finds a task by its id or by a [`place_name`] such as `web.1`. If several tasks match, returns the newest assigned task.
+    pub fn task(&self, name: &str) -> Option<&Task> {
+        if let Some(task) = self.state.tasks.get(name) {
+            return Some(task);
+        }
+        let tasks = self.state.tasks.values().map(|t| &**t);
+        tasks
+            .filter(|t| place_name(t) == name && is_assigned(t))
+            .max_by_key(|t| (t.meta.created_at, &t.id))
+    }
+
+    pub fn set_availability(&mut self, node: &str, availability: Availability) {
+        let known = &self.state.nodes[node];
+        let mut spec = known.spec.clone();
+        spec.availability = availability as i32;
+        let (id, version) = (node.to_string(), known.meta.version);
+        self.apply(Change::UpdateNode(UpdateNode { id, version, spec }));
+    }
+
+    pub fn set_state(&mut self, node: &str, state: NodeState) {
+        self.apply(Change::ReportNode(ReportNode {
+            id: node.to_string(),
+            state: Some(state as i32),
+            ..Default::default()
+        }));
+    }
+
+    pub fn report(&mut self, name: &str, state: TaskState) -> Applied {
+        self.report_as(name, state, false)
+    }
+
+    /// Reports that a running task has failed its health check.
+    pub fn fall_ill(&mut self, name: &str) -> Applied {
+        self.report_as(name, TaskState::Running, true)
+    }
+
+    fn report_as(&mut self, name: &str, state: TaskState, unhealthy: bool) -> Applied {
+        let task = self.task(name).expect("no such task").clone();
+        let mut report = report(&task.id, state, self.now);
+        report.status.unhealthy = unhealthy;
+        // If two reports have the same state, the later report wins.
+        report.status.timestamp += i64::from(unhealthy);
+        let (node_id, reports) = (task.node_id.clone(), vec![report]);
+        self.apply(Change::ReportTasks(ReportTasks { node_id, reports }))
+    }
+}
+
+/// Names a task by its slot or node, as `service.slot` or `service.node`.
+pub fn place_name(task: &Task) -> String {
+    match place_of(task) {
+        Place::Slot(slot) => format!("{}.{slot}", task.service.name),
+        Place::Node(id) => format!("{}.{id}", task.service.name),
+    }
+}
+
+fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
+    let err = match state {
+        TaskState::Failed => "task: non-zero exit (1)",
+        TaskState::Rejected => "No such image: none",
+        _ => "",
+    };
+    TaskReport {
+        task_id: task_id.to_string(),
+        status: TaskStatus {
+            state: state as i32,
+            timestamp: now,
+            err: err.to_string(),
+            ..Default::default()
+        },
+    }
+}
+
+/// A ready worker with two CPUs and 4 GiB of memory.
+pub fn node(id: &str) -> Node {
+    Node {
+        id: id.to_string(),
+        state: NodeState::Ready as i32,
+        description: Some(NodeDescription {
+            hostname: id.to_string(),
+            nano_cpus: 2 * SECOND,
+            memory: 4 << 30,
+            platform: Some(Platform {
+                architecture: "x86_64".into(),
+                os: "linux".into(),
+            }),
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+pub fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
+    let mut spec = ServiceSpec {
+        name: name.to_string(),
+        ..Default::default()
+    };
+    spec.task.container.image = "busybox".to_string();
+    spec.mode = Some(ServiceMode::Replicated(ReplicatedMode {
+        replicas: Some(replicas),
+    }));
+    spec
+}

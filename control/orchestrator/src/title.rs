@@ -1,0 +1,74 @@
+//! Describes a change in a few words, such as "create service web". A manager may find that the other managers have lost some changes.
+//! Its error message then lists the descriptions of those changes.
+
+use skep_model::*;
+
+/// Describes a change that a user asked for. Returns `None` for the swarm's internal changes, such as plans and reports.
+pub fn title(change: &Change) -> Option<String> {
+    let payload = |kind: i32| match PayloadKind::try_from(kind) {
+        Ok(PayloadKind::Secret) => "secret",
+        Ok(PayloadKind::Config) | Err(_) => "config",
+    };
+    let text = match change {
+        Change::ImportService(c) => format!("import service {}", c.service.spec.name),
+        Change::CreateService(c) => format!("create service {}", c.spec.name),
+        Change::UpdateService(c) => format!("update service {}", c.spec.name),
+        Change::RemoveService(c) => format!("remove service {}", c.id),
+        Change::CreateNetwork(c) => format!("create network {}", c.spec.name),
+        Change::RemoveNetwork(c) => format!("remove network {}", c.id),
+        Change::CreatePayload(c) => format!("create {} {}", payload(c.kind), c.spec.name),
+        Change::UpdatePayload(c) => format!("update {} {}", payload(c.kind), c.id),
+        Change::RemovePayload(c) => format!("remove {} {}", payload(c.kind), c.id),
+        Change::UpdateNode(c) => format!("update node {}", c.id),
+        Change::RemoveNode(c) => format!("remove node {}", c.id),
+        Change::UpdateCluster(_) => "update the swarm".to_string(),
+        Change::CreateIngressAddress(c) => format!("create ingress address {}", c.spec.address),
+        Change::RemoveIngressAddress(c) => format!("remove ingress address {}", c.id),
+        Change::SetBackupRepository(_) => "set the backup repository".to_string(),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Lists the titles of the first `limit` commands, and counts the rest: `create config a, create config b and 3 more`.
+pub fn titles<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) -> String {
+    let all: Vec<String> = commands
+        .filter_map(|command| title(command.change.as_ref()?))
+        .collect();
+    let named = all.iter().take(limit).cloned().collect::<Vec<_>>().join(", ");
+    match all.len() {
+        0 => "no change that anybody asked for".to_string(),
+        many if many > limit => format!("{named} and {} more", many - limit),
+        _ => named,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(change: Change) -> Command {
+        Command {
+            now: 0,
+            change: Some(change),
+            ticket: None,
+        }
+    }
+
+    #[test]
+    fn changes_of_people_are_named_and_counted() {
+        let network = |name: &str| {
+            let mut create = CreateNetwork::default();
+            create.spec.name = name.to_string();
+            command(Change::CreateNetwork(create))
+        };
+        let own = command(Change::PlanTasks(PlanTasks::default()));
+        let all = [network("a"), own.clone(), network("b"), network("c")];
+        assert_eq!(
+            titles(all.iter(), 2),
+            "create network a, create network b and 1 more"
+        );
+        assert_eq!(titles(all[..3].iter(), 2), "create network a, create network b");
+        assert_eq!(titles([own].iter(), 2), "no change that anybody asked for");
+    }
+}

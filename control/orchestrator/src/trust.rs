@@ -1,0 +1,174 @@
+//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as managers. `control/build.rs`
+//! lists the methods. Errors such as "the node was removed from the swarm" and "the node's certificate ended on ..." come from here.
+//!
+//! The replicated state decides what a caller may do. A certificate only proves which node is calling, because a demoted or removed
+//! node still has its certificate. There is one exception. If a manager is new or was offline, its state may not list the leader yet.
+//! The manager must still accept the leader, because only the leader can bring that state up to date. Every certificate therefore
+//! records the point in the swarm's history at which it was issued ([`Subject::since`]). A manager trusts an unknown manager only if
+//! the caller's certificate is newer than the local state.
+//!
+//! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the exception above. The
+//! second case is a certificate that the node has since replaced. A stolen copy of an old disk therefore becomes useless once the
+//! certificate on that disk expires. A node's latest certificate stays valid while the node is in the state, so a swarm can restart
+//! after a year offline. Checking its expiry would gain little, because anybody with the key could renew the certificate. The drawback
+//! is that a discarded disk gives access to the swarm until somebody runs `docker node rm` for the disk's node.
+
+use skep_model::*;
+
+use crate::state::ClusterState;
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// Any caller, even without a certificate.
+    Anyone,
+    /// All nodes, including those that have announced that they are leaving.
+    Leaver,
+    Node,
+    Manager,
+    /// Managers, including new managers that are not yet in the local state.
+    Member,
+}
+
+/// The reason why a manager refuses a caller, or why a node distrusts an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
+    Removed,
+    #[error("the node left the swarm: it can join again")]
+    Left,
+    #[error("this manager has not heard of the node yet")]
+    Early,
+    #[error("the node is no manager of this swarm, or no longer one")]
+    NoManager,
+    #[error(
+        "the node's certificate ended on {} and it is {} by the clock here: correct the wrong clock",
+        date(*.not_after),
+        date(*.now)
+    )]
+    Ended { not_after: i64, now: i64 },
+    #[error("the node's certificate ended on {}, and the node was given another since", date(*.0))]
+    Replaced(i64),
+}
+
+/// Formats Unix seconds for users.
+fn date(unix_s: i64) -> String {
+    jiff::Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
+}
+
+/// The information with which a manager decides whether to serve a caller.
+pub struct View<'a> {
+    pub state: &'a ClusterState,
+    /// This node received this list of managers when it became a manager. The node uses the list until the local state has caught up.
+    pub told: &'a Roster,
+    /// Whether the caller is a Raft member, as far as this manager knows.
+    pub is_member: bool,
+    /// The current time in Unix seconds.
+    pub now: i64,
+}
+
+pub fn moment(state: &ClusterState) -> Moment {
+    Moment {
+        generation: state.cluster.as_ref().map_or(0, |cluster| cluster.generation),
+        index: state.index,
+    }
+}
+
+/// Lists the managers in the state. A demoted manager stays listed until it has left Raft, because it may still be the leader.
+pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
+    let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
+    managers
+        .map(|node| ManagerId {
+            node_id: node.id.clone(),
+            raft_id: node.raft_id,
+        })
+        .collect()
+}
+
+pub fn roster(state: &ClusterState) -> Roster {
+    Roster {
+        at: moment(state),
+        managers: manager_ids(state),
+    }
+}
+
+/// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made. That node is trusted
+/// until its certificate expires. `now` is in Unix seconds.
+pub fn check_manager(roster: &Roster, names: &CertNames, now: i64) -> Result<(), Denied> {
+    let subject = &names.subject;
+    let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
+    match subject.raft_id {
+        0 => Err(Denied::NoManager),
+        _ if roster.managers.iter().any(is_listed) => Ok(()),
+        _ if subject.since > roster.at => lasts(names, now),
+        _ => Err(Denied::NoManager),
+    }
+}
+
+fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
+    let not_after = names.not_after;
+    if not_after < now {
+        Err(Denied::Ended { not_after, now })
+    } else {
+        Ok(())
+    }
+}
+
+impl View<'_> {
+    /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate of this swarm.
+    pub fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
+        let is_news = names.subject.since > moment(self.state);
+        let node = self.state.nodes.get(&names.subject.node_id);
+        let node = node.ok_or(if is_news { Denied::Early } else { Denied::Removed });
+        match access {
+            Access::Anyone => Ok(()),
+            Access::Leaver => self.counts(node?, names),
+            Access::Node if node?.has_left => Err(Denied::Left),
+            Access::Node => self.counts(node?, names),
+            Access::Member if self.told.at > moment(self.state) => check_manager(self.told, names, self.now),
+            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &names.subject)) => {
+                self.counts(node?, names)
+            }
+            Access::Manager if is_news => Err(Denied::Early),
+            Access::Member if is_news && names.subject.raft_id != 0 => lasts(names, self.now),
+            Access::Manager | Access::Member => Err(node.err().unwrap_or(Denied::NoManager)),
+        }
+    }
+
+    /// The highest access that the caller's certificate gives, or `None` if the caller is no longer in the swarm.
+    pub fn level(&self, names: &CertNames) -> Option<Access> {
+        let levels = [Access::Member, Access::Node, Access::Leaver];
+        let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
+        let is_early = || self.admit(names, Access::Node) == Err(Denied::Early);
+        served.or_else(|| is_early().then_some(Access::Anyone))
+    }
+
+    /// A manager that is being demoted or is leaving still counts as a manager while it is in Raft.
+    fn is_manager(&self, node: &Node, subject: &Subject) -> bool {
+        let stays = node.spec.role() == Role::Manager && !node.has_left;
+        subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
+    }
+
+    /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a new Raft id in a new
+    /// generation. The lost host must not come back as the same node.
+    fn is_of_lost_host(&self, node: &Node, subject: &Subject) -> bool {
+        let is_older = subject.since.generation < moment(self.state).generation;
+        is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
+    }
+
+    /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or if it has not expired.
+    fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
+        let is_last = names.key == node.key || names.key == node.former_key;
+        if !is_last && self.is_of_lost_host(node, &names.subject) {
+            return Err(Denied::Removed);
+        }
+        if is_last || names.subject.since > moment(self.state) || names.not_after >= self.now {
+            Ok(())
+        } else {
+            Err(Denied::Replaced(names.not_after))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! The settings of the live page, Skep's web interface (`skep ui on`). Labels of the swarm store the settings, and a secret stores the
+//! page's certificate and key. The default listen address is also here.
+//!
+//! All managers share the page's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use skep_model::Payload;
+
+use crate::state::ClusterState;
+
+/// This swarm label has the address and port on which each manager serves the page. Without the label, the page is off.
+pub const LISTEN: &str = "skep.ui.listen";
+/// If this swarm label is present, `skep ui` may create links that allow changes.
+pub const CHANGES: &str = "skep.ui.changes";
+/// The secret with this label holds the page's certificate and key.
+pub const CERTIFICATE: &str = "skep.ui.certificate";
+/// The name of the secret with the page's certificate and key.
+pub const SECRET: &str = "skep-ui";
+const PORT: u16 = 2378;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub listen: SocketAddr,
+    pub allows_changes: bool,
+    /// The page's certificate and key, as PEM.
+    pub pem: String,
+}
+
+/// Reads the page's settings. Returns `None` if the page is off.
+///
+/// # Errors
+/// The page is on but cannot work. The error says why.
+pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
+    let Some(cluster) = &state.cluster else {
+        return Ok(None);
+    };
+    let Some(text) = cluster.spec.labels.get(LISTEN) else {
+        return Ok(None);
+    };
+    let listen = listen(text).map_err(|error| format!("label {LISTEN}: {error}"))?;
+    let secret = certificate(state).ok_or("its certificate was removed: 'skep ui on' makes a new one")?;
+    let pem = String::from_utf8(secret.spec.data.to_vec());
+    Ok(Some(Settings {
+        listen,
+        allows_changes: cluster.spec.labels.contains_key(CHANGES),
+        pem: pem.map_err(|_| format!("the secret {} is no text", secret.spec.name))?,
+    }))
+}
+
+pub fn certificate(state: &ClusterState) -> Option<&Payload> {
+    let mut secrets = state.secrets.values();
+    let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE));
+    found.map(|secret| &**secret)
+}
+
+/// Parses `ADDRESS` or `ADDRESS:PORT`. An empty text means the loopback address.
+///
+/// # Errors
+/// The text has neither form, or its port is 0.
+pub fn listen(text: &str) -> Result<SocketAddr, String> {
+    if text.is_empty() {
+        return Ok((Ipv4Addr::LOCALHOST, PORT).into());
+    }
+    let bare = text.trim_start_matches('[').trim_end_matches(']');
+    let address = text
+        .parse::<SocketAddr>()
+        .or_else(|_| bare.parse::<IpAddr>().map(|address| (address, PORT).into()));
+    match address {
+        Ok(address) if address.port() != 0 => Ok(address),
+        _ => Err(format!(
+            "{text:?} is no address and port: expected e.g. 192.0.2.1:{PORT}, or 0.0.0.0 for all addresses of each manager"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::Cluster;
+
+    use super::*;
+
+    #[test]
+    fn it_listens_where_it_is_told() {
+        let read = |text| listen(text).map(|address| address.to_string());
+        assert_eq!(read("").unwrap(), "127.0.0.1:2378");
+        assert_eq!(read("0.0.0.0").unwrap(), "0.0.0.0:2378");
+        assert_eq!(read("192.0.2.1:8443").unwrap(), "192.0.2.1:8443");
+        assert_eq!(read("[2001:db8::1]").unwrap(), "[2001:db8::1]:2378");
+        assert_eq!(read("[2001:db8::1]:8443").unwrap(), "[2001:db8::1]:8443");
+        for wrong in ["8443", "localhost:8443", "192.0.2.1:0", "192.0.2.1:x"] {
+            assert!(read(wrong).unwrap_err().contains(wrong), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn without_its_certificate_it_says_so() {
+        let mut cluster = Cluster::default();
+        cluster
+            .spec
+            .labels
+            .insert(LISTEN.to_string(), "127.0.0.1:1".to_string());
+        let mut state = ClusterState::default();
+        assert_eq!(settings(&state), Ok(None));
+        state.cluster = Some(Arc::new(cluster));
+        assert!(settings(&state).unwrap_err().contains("skep ui on"));
+        let mut secret = Payload::default();
+        secret.spec.labels.insert(CERTIFICATE.to_string(), String::new());
+        secret.spec.data = "pem".into();
+        state.secrets.insert("s".to_string(), Arc::new(secret));
+        let settings = settings(&state).unwrap().unwrap();
+        assert_eq!((settings.listen.port(), settings.pem.as_str()), (1, "pem"));
+        assert!(!settings.allows_changes);
+    }
+}

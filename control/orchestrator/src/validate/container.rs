@@ -1,0 +1,87 @@
+//! Checks the container options of a service: image, stop grace period, mounts and health check. The errors begin with
+//! "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
+//!
+//! These checks are no stricter than in Swarm, because a refusal would stop `docker stack deploy` after it has created only some of
+//! the services. A spec may pass although no node can create its container. The error then appears in the task's status.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use crate::refusal::invalid;
+
+/// The shortest duration that the Engine accepts in a health check, in nanoseconds.
+const MIN_HEALTH_TIME: Nanos = 1_000_000;
+
+/// Checks a container spec whose templates are already expanded.
+pub fn check(spec: &ContainerSpec) -> Result<(), Refused> {
+    if spec.image.is_empty() {
+        return Err(invalid("ContainerSpec: image reference must be provided"));
+    }
+    if spec.stop_grace_period.is_some_and(|p| p < 0) {
+        return Err(invalid("ContainerSpec: stop-grace-period cannot be negative"));
+    }
+    let mut targets = BTreeSet::new();
+    for mount in &spec.mounts {
+        if !targets.insert(&mount.target) {
+            return Err(invalid(format!(
+                "ContainerSpec: duplicate mount point: {}",
+                mount.target
+            )));
+        }
+    }
+    match &spec.healthcheck {
+        Some(config) => health(config),
+        None => Ok(()),
+    }
+}
+
+/// Follows swarmkit manager/controlapi/service.go `validateHealthCheck`.
+fn health(config: &HealthConfig) -> Result<(), Refused> {
+    let times = [
+        ("Interval", config.interval),
+        ("Timeout", config.timeout),
+        ("StartPeriod", config.start_period),
+        ("StartInterval", config.start_interval),
+    ];
+    for (name, time) in times {
+        if time != 0 && time < MIN_HEALTH_TIME {
+            return Err(invalid(format!(
+                "ContainerSpec: {name} in HealthConfig cannot be less than 1ms"
+            )));
+        }
+    }
+    if config.retries < 0 {
+        return Err(invalid(
+            "ContainerSpec: Retries in HealthConfig cannot be negative",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_that_no_node_can_make_is_the_tasks_to_tell() {
+        let mount = |kind: MountKind, source: &str, target: &str| Mount {
+            kind: kind.into(),
+            source: source.into(),
+            target: target.into(),
+            ..Mount::default()
+        };
+        let mut spec = ContainerSpec {
+            image: "busybox".into(),
+            mounts: vec![
+                mount(MountKind::Volume, "data", "relative"),
+                mount(MountKind::Tmpfs, "x", "/tmp"),
+            ],
+            ..ContainerSpec::default()
+        };
+        assert_eq!(check(&spec), Ok(()));
+        spec.mounts.push(mount(MountKind::Volume, "data", "/tmp"));
+        let refused = check(&spec).unwrap_err();
+        assert_eq!(refused.message, "ContainerSpec: duplicate mount point: /tmp");
+    }
+}

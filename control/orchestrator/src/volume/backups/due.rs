@@ -1,0 +1,173 @@
+//! Decides when a backup is due, when it is late, when old backups are removed, and which jobs cannot end any more.
+
+use skep_model::*;
+
+use super::labels;
+use super::policy::{ConsistencyGroup, Policy};
+use crate::cron::TIMEZONE;
+use crate::cron::schedule::Schedule;
+use crate::state::ClusterState;
+use crate::volume::local;
+use crate::volume::records::items::blocked;
+
+/// The pause after a backup that failed.
+pub const RETRY: Nanos = 15 * 60 * SECOND;
+/// A backup counts as late this long after it was due.
+pub const GRACE: Nanos = 6 * 3600 * SECOND;
+const PRUNE_EVERY: Nanos = 24 * 3600 * SECOND;
+/// No backup runs while old backups are removed. The removal is ended when a backup has waited this long.
+pub const MAX_WAIT: Nanos = 3600 * SECOND;
+
+/// The changes that the leader should propose now. `new_id` makes object ids.
+pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() -> String) -> Vec<Change> {
+    let mut changes: Vec<Change> = state
+        .volume_jobs
+        .values()
+        .filter_map(|job| lost(state, job).or_else(|| overdue(state, job, now)))
+        .collect();
+    let Some(repository) = &state.backup_repository else {
+        return changes;
+    };
+    let mut start = |kind: VolumeJobKind, node_id: &str, volumes: Vec<String>| {
+        Change::StartVolumeJob(VolumeJob {
+            id: new_id(),
+            kind: kind as i32,
+            node_id: node_id.to_string(),
+            volumes,
+            ..VolumeJob::default()
+        })
+    };
+    for node in state.ready_nodes() {
+        for group in Policy::of(state, &node.id).groups {
+            let volumes = Vec::from_iter(group.volumes.iter().cloned());
+            let mut records = volumes
+                .iter()
+                .filter_map(|name| local::record(state, &node.id, name));
+            let rests =
+                records.any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY);
+            let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
+            let failed_precondition =
+                || busy(state, &node.id, &volumes).or_else(|| not_in_place(state, &node.id, &volumes));
+            if is_due && !rests && failed_precondition().is_none() {
+                changes.push(start(VolumeJobKind::Backup, &node.id, volumes));
+            }
+        }
+    }
+    let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_open());
+    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_EVERY {
+        // The node with the newest backup is known to reach the repository.
+        let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
+        let records = state.volumes.values();
+        let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
+        let newest = usable.max_by_key(|record| record.saved_at());
+        changes.extend(newest.map(|record| start(VolumeJobKind::Prune, &record.node_id, Vec::new())));
+    }
+    changes
+}
+
+/// A swap waits for its node to come back, because that node may have swapped some of the volumes.
+fn lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
+    let is_lost = match job.phase() {
+        VolumeJobPhase::Working => !state.may_run(&job.node_id),
+        VolumeJobPhase::Swapping => !state.nodes.contains_key(&job.node_id),
+        VolumeJobPhase::Done | VolumeJobPhase::Failed => false,
+    };
+    is_lost.then(|| {
+        Change::CancelVolumeJob(CancelVolumeJob {
+            id: job.id.clone(),
+            reason: format!("{} is down", state.name_of_node(&job.node_id)),
+        })
+    })
+}
+
+/// Ends a removal of old backups that has held up a backup for too long. The repository stays valid wherever a removal stops.
+fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
+    let has_waited = |other: &VolumeJob| {
+        other.kind() == VolumeJobKind::Backup
+            && other.is_open()
+            && other.number > job.number
+            && now >= other.created_at + MAX_WAIT
+    };
+    let is_overdue = job.kind() == VolumeJobKind::Prune
+        && job.is_open()
+        && state.volume_jobs.values().any(|other| has_waited(other));
+    is_overdue.then(|| {
+        Change::CancelVolumeJob(CancelVolumeJob {
+            id: job.id.clone(),
+            reason: "the removal was ended, because a backup had waited for an hour".to_string(),
+        })
+    })
+}
+
+/// Why the node's data must not become the newest backup of these volumes.
+pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
+    let mut records = names
+        .iter()
+        .filter_map(|name| local::record(state, node_id, name));
+    records.find_map(|record| {
+        let is_pending = !record.has_data() && record.source() != VolumeSource::Adopt;
+        let is_missing = record.state().is_unavailable() && record.backup.is_some();
+        let text = || {
+            format!(
+                "{} does not have the valid data of {}",
+                record.hostname, record.name
+            )
+        };
+        blocked(state, record).or_else(|| (is_pending || is_missing).then(text))
+    })
+}
+
+/// Why no job may begin on these volumes now.
+pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+    let moves = state.volume_moves.values().filter(|of| of.involves(node_id));
+    let moving = moves
+        .flat_map(|of| &of.volumes)
+        .find(|volume| volumes.contains(volume));
+    let moving = moving.map(|volume| format!("{volume} is being moved: see 'skep volume moves'"));
+    moving.or_else(|| local::open_job(state, node_id, volumes))
+}
+
+/// The schedules of the group's services. Empty if backups are made only by hand.
+pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule> {
+    let (Some(repository), Some(cluster)) = (&state.backup_repository, &state.cluster) else {
+        return Vec::new();
+    };
+    let zone = cluster.spec.labels.get(TIMEZONE).map_or("", String::as_str);
+    let texts = group
+        .writers
+        .iter()
+        .map(|(service, _)| labels::schedule(&service.spec).unwrap_or(&repository.schedule));
+    // The text `off` is no schedule. All other texts were checked before they were stored.
+    texts
+        .filter_map(|text| Schedule::parse(text, zone).ok())
+        .collect()
+}
+
+/// When the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
+pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
+    let (repository, schedules) = (state.backup_repository.as_ref()?, schedules(state, group));
+    let records = group
+        .volumes
+        .iter()
+        .map(|name| local::record(state, node_id, name));
+    let local = records.filter(|record| record.is_none_or(|record| record.state() != VolumeState::External));
+    let is_current = |record: &&VolumeRecord| {
+        let backup = record.backup.as_ref();
+        !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
+    };
+    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::saved_at));
+    match saved.min()? {
+        0 => {
+            let with_data = group
+                .writers
+                .iter()
+                .filter(|(_, task)| local::node_with_data(task) == node_id);
+            let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
+            (!schedules.is_empty()).then(|| first.max(repository.since))
+        }
+        saved => schedules
+            .iter()
+            .filter_map(|schedule| schedule.next(saved, saved))
+            .min(),
+    }
+}

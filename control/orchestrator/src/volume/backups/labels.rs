@@ -1,0 +1,134 @@
+//! Reads the labels that steer backups of volumes. Knows the images of clusters that copy their own data.
+
+use skep_model::*;
+
+use crate::labels;
+use crate::placement::AFFINITY_LABEL;
+use crate::volume::local;
+
+/// The value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
+pub const BACKUP: &str = "skep.volume.backup";
+/// A shell command that runs in the task's container before each backup.
+pub const BEFORE: &str = "skep.volume.before";
+/// The longest time for which a backup may freeze the task.
+pub const PAUSE: &str = "skep.volume.pause";
+/// The value of a schedule that is never due.
+pub const OFF: &str = "off";
+
+/// The last parts of the names of images whose members copy data among themselves.
+const CLUSTERS: [&str; 13] = [
+    "cassandra",
+    "cockroach",
+    "consul",
+    "cp-kafka",
+    "cp-server",
+    "cp-zookeeper",
+    "etcd",
+    "kafka",
+    "kafka-native",
+    "percona-xtradb-cluster",
+    "redpanda",
+    "scylla",
+    "zookeeper",
+];
+/// Words that stand for such a cluster anywhere in the last part of an image's name.
+const CLUSTER_WORDS: [&str; 4] = ["galera", "patroni", "repmgr", "spilo"];
+/// Options and variables that make MongoDB or MariaDB a member of such a cluster.
+const CLUSTER_OPTIONS: [&str; 4] = [
+    "--replSet",
+    "MONGODB_REPLICA_SET_MODE=",
+    "--wsrep-cluster-address",
+    "--wsrep_cluster_address",
+];
+
+pub fn get<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
+    spec.labels.get(name).map_or("", String::as_str)
+}
+
+/// The service's own schedule.
+pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
+    Some(get(spec, BACKUP)).filter(|text| !["", "on", OFF].contains(text))
+}
+
+/// 0 if the service has no such label.
+pub fn pause(spec: &ServiceSpec) -> Nanos {
+    labels::duration(&spec.labels, PAUSE).unwrap_or(0)
+}
+
+/// Why the task's volumes are neither saved nor restored for its sake.
+pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
+    let (spec, name, label) = (&service.spec, &service.spec.name, BACKUP);
+    let requested = get(spec, label);
+    if requested == OFF {
+        Some(format!("service {name} has the label {label}=off"))
+    } else if copies_itself(spec) {
+        Some(format!(
+            "service {name} is a cluster that copies its own data, and an old copy could break it"
+        ))
+    } else if requested.is_empty() && get(spec, AFFINITY_LABEL) == "false" {
+        Some(format!(
+            "service {name} has the label {AFFINITY_LABEL}=false, so its data counts as a cache"
+        ))
+    } else if task.is_data_elsewhere {
+        Some("its data is not on the node".to_string())
+    } else {
+        let varies = local::mounts_of(task).any(local::is_named_after_task);
+        varies.then(|| format!("service {name} names a volume after its task"))
+    }
+}
+
+/// Whether [`is_cluster`] keeps the service from having backups. The label [`BACKUP`] overrules that.
+pub fn copies_itself(spec: &ServiceSpec) -> bool {
+    is_cluster(spec) && ["", OFF].contains(&get(spec, BACKUP))
+}
+
+/// Whether the service is a member of a cluster that copies its own data. An old disk under a member's identity can break such a cluster.
+pub fn is_cluster(spec: &ServiceSpec) -> bool {
+    let container = &spec.task.container;
+    let path = container.image.split('@').next().unwrap_or_default();
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let name = name.split(':').next().unwrap_or_default();
+    let mut words = container
+        .command
+        .iter()
+        .chain(&container.args)
+        .chain(&container.env);
+    CLUSTERS.contains(&name)
+        || CLUSTER_WORDS.iter().any(|word| name.contains(word))
+        || words.any(|word| CLUSTER_OPTIONS.iter().any(|option| word.contains(option)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clusters_are_known_by_image_or_option() {
+        let is_cluster = |image: &str, argument: &str, label: &str| {
+            let mut spec = ServiceSpec::default();
+            spec.task.container.image = image.to_string();
+            spec.task.container.args = vec![argument.to_string()];
+            spec.labels.insert(BACKUP.to_string(), label.to_string());
+            copies_itself(&spec)
+        };
+        for image in [
+            "quay.io/coreos/etcd:v3@sha256:00",
+            "host:5000/kafka",
+            "bitnami/mariadb-galera:11",
+        ] {
+            assert!(
+                is_cluster(image, "", "") && !is_cluster(image, "", "on"),
+                "{image}"
+            );
+        }
+        for image in [
+            "postgres:18",
+            "provectuslabs/kafka-ui",
+            "etcd/tools:etcd",
+            "mongo",
+        ] {
+            assert!(!is_cluster(image, "", ""), "{image}");
+        }
+        assert!(is_cluster("mongo", "--replSet=rs0", ""));
+    }
+}

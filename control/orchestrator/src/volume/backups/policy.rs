@@ -1,0 +1,78 @@
+//! Decides which volumes have backups, which of them are saved at one point in time, and why a volume is left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+
+use super::labels::{self, exclusion};
+use crate::state::ClusterState;
+use crate::volume::local;
+use crate::volume::moves::Users;
+
+/// Volumes on one node that are saved at one point in time, because tasks write to several of them.
+#[derive(Default)]
+pub struct ConsistencyGroup<'a> {
+    pub volumes: BTreeSet<String>,
+    /// The tasks that write to the volumes, with their services.
+    pub writers: Vec<(&'a Service, &'a Task)>,
+}
+
+/// The volumes that tasks use on one node.
+#[derive(Default)]
+pub struct Policy<'a> {
+    pub groups: Vec<ConsistencyGroup<'a>>,
+    /// Why each of the other volumes has no backups.
+    pub left_out: BTreeMap<String, String>,
+}
+
+impl<'a> Policy<'a> {
+    pub fn of(state: &'a ClusterState, node_id: &'a str) -> Policy<'a> {
+        let (mut policy, mut writers, mut of_clusters) = (Policy::default(), Vec::new(), BTreeMap::new());
+        for task in Users::on(state, node_id).tasks() {
+            let Some(service) = state.services.get(&task.service_id) else {
+                continue;
+            };
+            let written = local::written_by(state, task);
+            let reason = exclusion(service, task);
+            if reason.is_none() {
+                writers.push((&**service, task, written.clone()));
+            }
+            let reason = reason.unwrap_or_else(|| "no task writes to it".to_string());
+            if labels::copies_itself(&service.spec) {
+                of_clusters.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
+            }
+            let all = local::of_task(state, task).into_iter();
+            policy.left_out.extend(all.map(|volume| (volume, reason.clone())));
+        }
+        for (service, task, mut volumes) in writers {
+            // The data of a cluster stays out even if a helper writes to the same volume.
+            volumes.retain(|volume| !of_clusters.contains_key(volume));
+            let writers = vec![(service, task)];
+            policy.add(ConsistencyGroup { volumes, writers });
+        }
+        policy.left_out.extend(of_clusters);
+        for volume in policy.groups.iter().flat_map(|group| &group.volumes) {
+            policy.left_out.remove(volume);
+        }
+        policy
+    }
+
+    fn add(&mut self, mut new: ConsistencyGroup<'a>) {
+        while let Some(at) = self
+            .groups
+            .iter()
+            .position(|group| !group.volumes.is_disjoint(&new.volumes))
+        {
+            let linked = self.groups.remove(at);
+            new.volumes.extend(linked.volumes);
+            new.writers.extend(linked.writers);
+        }
+        if !new.volumes.is_empty() {
+            self.groups.push(new);
+        }
+    }
+
+    pub fn group_of(&self, volume: &str) -> Option<&ConsistencyGroup<'a>> {
+        self.groups.iter().find(|group| group.volumes.contains(volume))
+    }
+}

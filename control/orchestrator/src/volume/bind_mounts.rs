@@ -1,0 +1,140 @@
+//! Reads and checks the label `skep.volume.folders`. The label names bind-mounted folders that hold a service's data. Such a folder
+//! counts as a local volume: the task stays with it, and `skep volume move` moves it. Also decides which folders belong to the system.
+
+use skep_model::*;
+
+/// The value is a list of absolute paths, separated by commas.
+pub const LABEL: &str = "skep.volume.folders";
+
+/// The top-level folders of the operating system (Filesystem Hierarchy Standard 3.0, and package managers).
+const SYSTEM: [&str; 19] = [
+    "bin", "boot", "dev", "efi", "etc", "lib", "lib32", "lib64", "libx32", "nix", "ostree", "proc", "root",
+    "run", "sbin", "snap", "sys", "usr", "var",
+];
+/// Programs of the system that live outside of [`SYSTEM`].
+const PROGRAMS: [&str; 3] = ["/opt/bin", "/opt/cni", "/opt/containerd"];
+/// The places in [`SYSTEM`] that hold only users' data.
+const EXCEPTIONS: [&str; 2] = ["/var/data", "/var/www"];
+
+/// The folders that the label names, without a slash at the end.
+pub fn named(labels: &Labels) -> impl Iterator<Item = &str> {
+    let list = labels.get(LABEL).into_iter().flat_map(|list| list.split(','));
+    list.map(str::trim)
+        .filter(|path| !path.is_empty())
+        .map(|path| path.trim_end_matches('/'))
+}
+
+/// Whether a volume is a folder. The names of Docker's volumes contain no slash.
+pub fn is_folder(volume: &str) -> bool {
+    volume.starts_with('/')
+}
+
+/// Whether `path` is `folder` or lies inside it.
+pub fn is_within(path: &str, folder: &str) -> bool {
+    let rest = path.strip_prefix(folder);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The sources of the task's bind mounts.
+pub fn bound(task: &TaskSpec) -> impl Iterator<Item = &str> {
+    let mounts = task.container.mounts.iter();
+    let binds = mounts.filter(|mount| mount.kind() == MountKind::Bind);
+    binds.map(|mount| mount.source.as_str())
+}
+
+/// Checks that a move may replace this folder. Each node checks again, and also looks for symbolic links.
+///
+/// # Errors
+/// The reason, for users.
+pub fn check_path(path: &str) -> Result<(), String> {
+    let parts: Vec<&str> = path.split('/').skip(1).collect();
+    if !is_folder(path) || path.contains("{{") || parts.iter().any(|part| part.is_empty()) {
+        return Err(format!("{path:?} is not a plain absolute path below /"));
+    }
+    // This also refuses `..`, and folders such as `.ssh`.
+    if parts.iter().any(|part| part.starts_with('.')) {
+        return Err(format!("{path} has a part that begins with a dot"));
+    }
+    let is_in = |folders: &[&str]| folders.iter().any(|folder| is_within(path, folder));
+    if SYSTEM.contains(&parts[0]) && !is_in(&EXCEPTIONS) || is_in(&PROGRAMS) {
+        return Err(format!(
+            "{path} belongs to the system: keep the data below /srv, or in a named volume"
+        ));
+    }
+    let is_too_high = parts.len() < 2 || parts[0] == "home" && parts.len() < 3;
+    match is_too_high {
+        true => Err(format!(
+            "{path} is a top-level folder or a home: name a folder inside it"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Checks the label. The error is a message for the user.
+pub fn check_label(spec: &ServiceSpec) -> Result<(), String> {
+    for folder in named(&spec.labels) {
+        check_path(folder).map_err(|reason| format!("label {LABEL}: {reason}"))?;
+        if !bound(&spec.task).any(|source| is_within(source, folder)) {
+            return Err(format!(
+                "label {LABEL}: the service has no bind mount of {folder}"
+            ));
+        }
+        if let Some(outer) = named(&spec.labels).find(|outer| *outer != folder && is_within(folder, outer)) {
+            return Err(format!(
+                "label {LABEL}: {folder} lies inside {outer}; name only {outer}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_folders_cannot_be_named() {
+        for path in [
+            "/srv/db",
+            "/opt/shop/data",
+            "/var/www/shop",
+            "/data/etc",
+            "/etcd/db",
+        ] {
+            assert_eq!(check_path(path), Ok(()), "{path}");
+        }
+        let refused = "/ /srv /etc /etc/ssh /usr/local/x /var/lib/docker /var/lib/skep /var/wwwx/a /root/db \
+            /srv/.ssh /srv/../etc /srv//db srv/db /opt/containerd/bin /srv/{{.Task.Slot}}";
+        for path in refused.split(' ').chain([""]) {
+            assert!(check_path(path).is_err(), "{path}");
+        }
+        let home = ["/home", "ann"].join("/");
+        assert!(check_path(&home).is_err() && check_path(&format!("{home}/db")).is_ok());
+    }
+
+    #[test]
+    fn the_label_names_only_what_the_service_mounts() {
+        let check = |label: &str| {
+            let mut spec = ServiceSpec::default();
+            spec.labels.insert(LABEL.into(), label.into());
+            spec.task.container.mounts.push(Mount {
+                kind: MountKind::Bind as i32,
+                source: "/srv/shop/db".into(),
+                ..Mount::default()
+            });
+            check_label(&spec)
+        };
+        assert_eq!((check("/srv/shop/db/"), check("/srv/shop")), (Ok(()), Ok(())));
+        assert!(
+            check("/srv/sho")
+                .unwrap_err()
+                .contains("no bind mount of /srv/sho")
+        );
+        assert!(
+            check("/srv/shop, /srv/shop/db")
+                .unwrap_err()
+                .contains("lies inside")
+        );
+        assert!(check("/").is_err());
+    }
+}

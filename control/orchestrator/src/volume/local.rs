@@ -1,0 +1,286 @@
+//! Says which local volumes a task uses, where their records are, and which nodes the task must avoid because of a move or
+//! a restore. Also decides when a constraint gives way to moved data (`skep.volume.unpin`). `core/moves.rs` decides what can be moved.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::bind_mounts;
+use crate::state::*;
+use crate::template::{TemplateValues, expand};
+use crate::{constraint, placement};
+
+/// The service's current labels. If the service was removed, the labels that it had when the task was made.
+fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
+    let service = state.services.get(&task.service_id);
+    service.map_or(&task.service.labels, |service| &service.spec.labels)
+}
+
+/// The labelled folders that the task mounts.
+pub fn folders_of<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
+    let is_bound =
+        |folder: &str| bind_mounts::bound(&task.spec).any(|source| bind_mounts::is_within(source, folder));
+    bind_mounts::named(labels_of(state, task)).filter(move |folder| is_bound(folder))
+}
+
+/// The task's mounts of named local volumes. Their sources may be templates.
+pub fn mounts_of(task: &Task) -> impl Iterator<Item = &Mount> {
+    let mounts = task.spec.container.mounts.iter();
+    mounts.filter(|mount| placement::is_local_volume(mount))
+}
+
+/// The task's local volumes and labelled folders, with templates expanded.
+pub fn of_task(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = mounts_of(task).map(|mount| expanded(state, task, &mount.source));
+    named.chain(folders_of(state, task).map(str::to_string)).collect()
+}
+
+/// The volumes from [`of_task`] that the task may write to.
+pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = mounts_of(task).filter(|mount| !mount.read_only);
+    let is_written = |folder: &&str| {
+        let mut mounts = task.spec.container.mounts.iter();
+        mounts.any(|mount| !mount.read_only && bind_mounts::is_within(&mount.source, folder))
+    };
+    let folders = folders_of(state, task).filter(is_written).map(str::to_string);
+    named
+        .map(|mount| expanded(state, task, &mount.source))
+        .chain(folders)
+        .collect()
+}
+
+/// Whether the task uses one of these volumes, on whichever node.
+/// A bind mount counts even without the label, because a deployment may remove the label in the middle of a move.
+pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
+    let is_moved = |source: &str| {
+        volumes
+            .iter()
+            .any(|folder| bind_mounts::is_within(source, folder))
+    };
+    of_task(state, task).iter().any(|volume| volumes.contains(volume))
+        || bind_mounts::bound(&task.spec).any(is_moved)
+}
+
+/// Whether the volume's name depends on the node, or differs for each new task.
+pub fn varies(mount: &Mount) -> bool {
+    let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
+}
+
+/// Whether each new task gets another volume.
+pub fn is_named_after_task(mount: &Mount) -> bool {
+    varies(mount)
+        && [".Task.ID", ".Task.Name"]
+            .iter()
+            .any(|part| mount.source.contains(part))
+}
+
+/// The task's slot, as in [`VolumeRecord::users`].
+pub fn user_of(task: &Task) -> String {
+    format!("{}.{}", task.service.name, task.slot)
+}
+
+/// The volume that the node has under this name.
+pub fn record<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+    let mut records = state.volumes.by(By::Node, node_id).map(|record| &**record);
+    records.find(|record| record.node_id == node_id && record.name == name)
+}
+
+/// The volumes of this name on all nodes.
+pub fn named<'a>(state: &'a ClusterState, name: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Name, name).map(|record| &**record)
+}
+
+/// The volumes that have this user.
+pub fn used_by<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Service, user).map(|record| &**record)
+}
+
+/// The node with the data, if only one volume of this name has any.
+pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
+    let with_data = named(state, name).filter(|record| record.has_data());
+    let mut nodes = with_data.filter_map(|record| state.nodes.get(&record.node_id));
+    nodes
+        .next()
+        .filter(|_| nodes.next().is_none())
+        .map(|node| &**node)
+}
+
+/// Whether the task may only run on the node that has its data. A task that only reads its volumes has left no data behind. Such a
+/// task is tied only by the label, or if it shares a recorded volume.
+pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
+    let shares = || used_by(state, &user_of(task)).any(|record| of_task(state, task).contains(&record.name));
+    let is_requested = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
+    placement::stays_with_data(service) && (is_requested || writes() || shares())
+}
+
+/// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.
+/// The node does not decide if the service asks for affinity by its label, or has labelled folders.
+pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
+    !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
+        && folders_of(state, task).next().is_none()
+}
+
+/// The source of a mount, with its templates expanded.
+pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
+    if !source.contains("{{") {
+        return source.to_string();
+    }
+    let node_id = if task.node_id.is_empty() {
+        &task.volume_node
+    } else {
+        &task.node_id
+    };
+    let name = task_name(task);
+    let values = TemplateValues {
+        service_id: &task.service_id,
+        service_name: &task.service.name,
+        service_labels: Some(&task.service.labels),
+        node_id,
+        node_hostname: state.nodes.get(node_id).map_or("", |node| node_name(node)),
+        task_id: &task.id,
+        task_name: &name,
+        task_slot: if task.slot == 0 {
+            node_id.clone()
+        } else {
+            task.slot.to_string()
+        },
+        ..TemplateValues::default()
+    };
+    // A node rejects a task whose template fails, so the unexpanded text matches no volume in use.
+    expand(source, &values, None).unwrap_or_else(|_| source.to_string())
+}
+
+/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on a node.
+pub fn node_with_data(task: &Task) -> &String {
+    static NO_NODE: String = String::new();
+    if task.is_data_elsewhere {
+        &NO_NODE
+    } else if task.ran_at != 0 && !task.is_data_moved {
+        &task.node_id
+    } else {
+        &task.volume_node
+    }
+}
+
+/// Whether the task's container may exist on its node, and may run there.
+pub fn is_live(task: &Task) -> bool {
+    is_assigned(task) && !has_ended(task)
+}
+
+/// The tasks that may still write to the source's data.
+pub fn writers<'a>(state: &'a ClusterState, of: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
+    live_users(state, &of.from, &of.volumes)
+}
+
+/// The tasks whose containers may use one of these volumes on the node.
+pub fn live_users<'a>(
+    state: &'a ClusterState,
+    node_id: &'a str,
+    volumes: &'a [String],
+) -> impl Iterator<Item = &'a Task> {
+    let tasks = state.tasks.by(By::LiveOn, node_id).map(|task| &**task);
+    tasks.filter(move |task| uses(state, task, volumes))
+}
+
+/// Describes the backup, restore or test that works on one of these volumes on the node.
+pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+    state.volume_jobs.values().find_map(|job| {
+        let (volume, kind) = (job.shares(node_id, volumes)?, job.kind().word());
+        Some(format!(
+            "a {kind} of {volume} is under way: wait for it ('skep volume jobs'), or end it ('skep volume cancel {volume}')"
+        ))
+    })
+}
+
+/// The restores that need their tasks stopped.
+pub fn swaps(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
+    let jobs = state.volume_jobs.values().map(|job| &**job);
+    jobs.filter(|job| job.phase() == VolumeJobPhase::Swapping)
+}
+
+/// Whether a move is stopping the task.
+pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
+    let mut moves = state.volume_moves.values();
+    moves.any(|of| {
+        of.phase() == MovePhase::Stopping && of.from == task.node_id && uses(state, task, &of.volumes)
+    })
+}
+
+/// The task's volumes whose names no other task of its service uses.
+pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
+        return BTreeSet::new();
+    };
+    let is_alone = replicas_of(&service.spec) <= 1;
+    let own =
+        mounts_of(task).filter(|mount| !varies(mount) && (is_alone || mount.source.contains(".Task.Slot")));
+    let named = own.map(|mount| expanded(state, task, &mount.source));
+    named
+        .chain(folders_of(state, task).filter(|_| is_alone).map(str::to_string))
+        .collect()
+}
+
+/// A node that must not get a task.
+pub struct Bar {
+    pub node_id: String,
+    /// The reason, for users.
+    pub text: String,
+}
+
+/// The nodes where the task would find a half copy or a stale copy.
+///
+/// From the stop until the decision, both nodes of a move are barred. After the decision, the node with the invalid copy stays barred
+/// until it reports that the copy is out of the way. A node is also barred while a restore swaps the task's data there.
+pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
+    let mut bars = Vec::new();
+    let mut bar = |node_id: &String, text: String| {
+        let node_id = node_id.clone();
+        bars.push(Bar { node_id, text });
+    };
+    for of in state.volume_moves.values() {
+        let (source, target) = match of.phase() {
+            MovePhase::Waiting => (false, false),
+            MovePhase::Copying => (false, true),
+            MovePhase::Stopping | MovePhase::Sending => (true, true),
+            MovePhase::Moved => (!of.source.is_done, false),
+            MovePhase::Failed => (false, !of.target.is_done),
+        };
+        if !(source || target) || !uses(state, task, &of.volumes) {
+            continue;
+        }
+        let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+        let text = format!(
+            "waiting for the move of {} from {from} to {to}",
+            of.volumes.join(", ")
+        );
+        for (node_id, _) in [(&of.from, source), (&of.to, target)]
+            .iter()
+            .filter(|(_, is)| *is)
+        {
+            bar(node_id, text.clone());
+        }
+    }
+    for job in swaps(state).filter(|job| uses(state, task, &job.volumes)) {
+        let (volumes, node) = (job.volumes.join(", "), state.name_of_node(&job.node_id));
+        bar(
+            &job.node_id,
+            format!("waiting for the restore of {volumes} on {node}"),
+        );
+    }
+    bars
+}
+
+/// Whether the task may be on the node with its data although that node does not meet all of `constraints`. That takes the label
+/// `skep.volume.unpin`, and no unmet constraint except those that name a single node.
+pub fn is_unpinned(
+    state: &ClusterState,
+    task: &Task,
+    constraints: &[constraint::Constraint],
+    node: &Node,
+) -> bool {
+    let label = labels_of(state, task).get(placement::UNPIN_LABEL);
+    label.is_some_and(|value| value == "true")
+        && constraints.iter().all(|one| one.is_pin() || one.is_met(node))
+}

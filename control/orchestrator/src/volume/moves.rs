@@ -1,0 +1,449 @@
+//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API asks this
+//! before it stores a move. The planner (`plan/moves.rs`) asks again until the move is decided, because services may change meanwhile.
+//! Also builds what the two nodes are told.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::records::lookup;
+use super::{bind_mounts, local};
+use crate::constraint;
+use crate::failures::FailureMemory;
+use crate::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
+use crate::plan::schedule::ask::{Ask, Filter};
+use crate::plan::schedule::{room, why};
+use crate::state::*;
+
+/// A task whose data is on a certain node.
+#[derive(Clone)]
+struct User {
+    task: Arc<Task>,
+    volumes: BTreeSet<String>,
+}
+
+/// The tasks whose data is on one node: those that are live there, and the newest task of each slot that waits or has finished.
+pub struct Users<'a> {
+    state: &'a ClusterState,
+    node_id: &'a str,
+    users: Vec<User>,
+}
+
+/// Volumes on one node that can only move together, because tasks link them.
+pub struct Group<'a> {
+    state: &'a ClusterState,
+    node_id: &'a str,
+    pub volumes: BTreeSet<String>,
+    tasks: Vec<Arc<Task>>,
+    /// The tasks that mount one of the group's folders without naming it in their label.
+    strangers: Vec<Arc<Task>>,
+}
+
+impl<'a> Users<'a> {
+    pub fn on(state: &'a ClusterState, node_id: &'a str) -> Users<'a> {
+        let mut newest: BTreeMap<(&str, u64), &Arc<Task>> = BTreeMap::new();
+        let mut tasks = Vec::new();
+        for task in state
+            .tasks
+            .values()
+            .filter(|t| !t.spec.container.mounts.is_empty())
+        {
+            let waits_here = task.preassigned && takes_place(task) && !has_ended(task);
+            if task.node_id == node_id && (local::is_live(task) || waits_here) {
+                tasks.push(task.clone());
+            }
+            if !task.preassigned && task.desired_state < TaskState::Remove as i32 {
+                let known = newest.entry((&task.service_id, task.slot)).or_insert(task);
+                if (task.meta.created_at, &task.id) > (known.meta.created_at, &known.id) {
+                    *known = task;
+                }
+            }
+        }
+        let rests_here = |task: &&Arc<Task>| !local::is_live(task) && local::node_with_data(task) == node_id;
+        tasks.extend(newest.values().copied().filter(rests_here).cloned());
+        let has_node = |task: &&&Arc<Task>| local::is_live(task) || !local::node_with_data(task).is_empty();
+        let active: BTreeSet<&str> = newest
+            .values()
+            .filter(has_node)
+            .map(|task| task.service_id.as_str())
+            .collect();
+        let idle = state
+            .services
+            .values()
+            .filter(|s| !active.contains(s.id.as_str()));
+        tasks.extend(idle.filter_map(|service| stand_in(state, service, node_id)));
+        let user = |task: Arc<Task>| User {
+            volumes: volumes_on(state, &task, node_id),
+            task,
+        };
+        let users = tasks.into_iter().map(user).collect();
+        Users {
+            state,
+            node_id,
+            users,
+        }
+    }
+
+    pub fn tasks(&self) -> Vec<&'a Task> {
+        let tasks = self
+            .users
+            .iter()
+            .filter_map(|user| self.state.tasks.get(&user.task.id));
+        tasks.map(|task| &**task).collect()
+    }
+
+    /// The volumes and labelled folders that tasks use on the node.
+    pub fn volumes(&self) -> BTreeSet<&str> {
+        let real = self.users.iter().filter(|user| !user.task.id.is_empty());
+        real.flat_map(|user| &user.volumes).map(String::as_str).collect()
+    }
+
+    /// The labelled folders that services use on the node, or may use there because they have no tasks.
+    pub fn folders(&self) -> BTreeSet<&str> {
+        let all = self
+            .users
+            .iter()
+            .flat_map(|user| &user.volumes)
+            .map(String::as_str);
+        all.filter(|volume| bind_mounts::is_folder(volume)).collect()
+    }
+
+    /// The names of the services that use this volume on the node.
+    pub fn services_of(&self, volume: &str) -> BTreeSet<&str> {
+        let users = self.users.iter().filter(|user| user.volumes.contains(volume));
+        users.map(|user| user.task.service.name.as_str()).collect()
+    }
+
+    /// Everything that moves with these volumes.
+    pub fn group(&self, seeds: &[String]) -> Group<'a> {
+        let mut volumes: BTreeSet<String> = seeds.iter().cloned().collect();
+        let (mut tasks, mut rest) = (Vec::new(), self.users.iter().collect::<Vec<_>>());
+        while let Some(at) = rest.iter().position(|user| !user.volumes.is_disjoint(&volumes)) {
+            let user = rest.remove(at);
+            volumes.extend(user.volumes.iter().cloned());
+            tasks.push(user.task.clone());
+        }
+        let touches = |user: &&User, folder: &String| {
+            let mut inside = bind_mounts::bound(&user.task.spec);
+            let is_inside = inside.any(|source| bind_mounts::is_within(source, folder));
+            let is_around = user.volumes.iter().any(|own| bind_mounts::is_within(folder, own));
+            (is_inside || is_around) && !user.volumes.contains(folder)
+        };
+        let folders = || volumes.iter().filter(|volume| bind_mounts::is_folder(volume));
+        let strangers = self
+            .users
+            .iter()
+            .filter(|user| folders().any(|folder| touches(user, folder)));
+        Group {
+            state: self.state,
+            node_id: self.node_id,
+            strangers: strangers.map(|user| user.task.clone()).collect(),
+            volumes,
+            tasks,
+        }
+    }
+}
+
+/// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
+/// to bring them together.
+fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<String> {
+    let mut names = local::of_task(state, task);
+    if !local::is_live(task) {
+        for record in lookup::own(state, task) {
+            if record.node_id != node_id && lookup::is_pinned(state, record) {
+                names.remove(&record.name);
+            }
+        }
+    }
+    names
+}
+
+/// A task without an id that stands for a service whose data could be on any node, because it is scaled to 0 or has never run. Its
+/// volumes still belong together.
+fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
+    if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
+        return None;
+    }
+    let task = lookup::placeholder(service, 1);
+    let mut records = lookup::of_task(state, &task).into_iter();
+    let is_elsewhere = records.any(|record| record.node_id != node_id && lookup::is_pinned(state, record));
+    (!is_elsewhere).then(|| Arc::new(task))
+}
+
+impl Group<'_> {
+    /// A task without an id stands for a service that has no task.
+    pub fn tasks(&self) -> &[Arc<Task>] {
+        &self.tasks
+    }
+
+    /// The names of the services that move with the volumes.
+    pub fn services(&self) -> BTreeSet<&str> {
+        self.tasks.iter().map(|task| task.service.name.as_str()).collect()
+    }
+
+    /// The names of the services that have to stop for the move.
+    pub fn running_services(&self) -> BTreeSet<&str> {
+        let running = self
+            .tasks
+            .iter()
+            .filter(|t| local::is_live(t) && t.job_iteration.is_none());
+        running.map(|task| task.service.name.as_str()).collect()
+    }
+
+    /// Why these volumes cannot move to any node.
+    pub fn failed_precondition(&self) -> Option<String> {
+        if let Some(task) = self.strangers.first() {
+            let (name, label) = (&task.service.name, bind_mounts::LABEL);
+            return Some(format!(
+                "service {name} mounts the same files, but its label {label} does not name the same folder"
+            ));
+        }
+        if let Some(reason) = self.volumes.iter().find_map(|volume| self.has_left(volume)) {
+            return Some(reason);
+        }
+        // A folder that has moved before had the label then. Its services may be gone now.
+        let is_unnamed = |volume: &&String| {
+            bind_mounts::is_folder(volume) && local::record(self.state, self.node_id, volume).is_none()
+        };
+        if let Some(folder) = self
+            .volumes
+            .iter()
+            .find(is_unnamed)
+            .filter(|_| self.tasks.is_empty())
+        {
+            return Some(format!(
+                "no service on the node names {folder} in the label {}",
+                bind_mounts::LABEL
+            ));
+        }
+        self.tasks.iter().find_map(|task| {
+            let name = &task.service.name;
+            let service = self.state.services.get(&task.service_id)?;
+            if task.preassigned {
+                Some(format!(
+                    "service {name} is global, so its task cannot leave the node"
+                ))
+            } else if service
+                .spec
+                .labels
+                .get(AFFINITY_LABEL)
+                .is_some_and(|value| value == "false")
+            {
+                Some(format!(
+                    "service {name} has the label {AFFINITY_LABEL}=false, so it does not follow its data"
+                ))
+            } else if local::mounts_of(task).any(local::varies) {
+                Some(format!("service {name} names a volume after its node or task"))
+            } else {
+                None
+            }
+        })
+    }
+
+    fn has_left(&self, volume: &str) -> Option<String> {
+        if local::record(self.state, self.node_id, volume).is_some() {
+            return None;
+        }
+        let mut records = local::named(self.state, volume);
+        if let Some(moved) = records.find(|record| record.left.iter().any(|id| id == self.node_id)) {
+            return Some(format!("{volume} has moved to {}", moved.hostname));
+        }
+        // A move would give this leftover the name of the valid data.
+        let to = local::only_node(self.state, volume)?;
+        let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
+        is_leftover.then(|| {
+            format!(
+                "services last used {volume} on {}, so this may be old data",
+                node_name(to)
+            )
+        })
+    }
+
+    /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
+    ///
+    /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
+    pub fn unschedulable_reason(&self, to: &Node, earlier: &[&Group]) -> Option<String> {
+        let (state, name) = (self.state, node_name(to));
+        if to.id == self.node_id {
+            return Some(format!("the data is on {name} already"));
+        }
+        let (users, names) = (
+            Users::on(state, &to.id),
+            Vec::from_iter(self.volumes.iter().cloned()),
+        );
+        let there = users.group(&names);
+        let mut there = there.tasks.iter().chain(&there.strangers);
+        // A task that waits there for one of these volumes has no data of that name.
+        let is_waiting = |task: &Task| {
+            let own = lookup::own(state, task);
+            !local::is_live(task) && own.iter().any(|record| record.node_id == self.node_id)
+        };
+        if let Some(task) = there.find(|task| !task.id.is_empty() && !is_waiting(task)) {
+            return Some(format!(
+                "service {} uses data of the same name on {name}",
+                task.service.name
+            ));
+        }
+        let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
+        let own = self.successors(to);
+        let mut room = room::Room::of(state, &to.id)?;
+        before.iter().for_each(|task| room.add(task, &[]));
+        let is_silent = to.state() == NodeState::Unknown && to.message.is_empty();
+        let is_silent = is_silent && to.spec.availability() == Availability::Active;
+        let memory = FailureMemory::default();
+        let failures = memory.by_version(0);
+        for task in &own {
+            let ask = Ask::new(state, task, &failures);
+            let counts =
+                |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !is_silent);
+            let lack = ask.lacks(&room).find(counts);
+            if let Some(filter) = lack {
+                let reason = why::why(state, task, &room, filter).text;
+                let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
+                let hint = hint.unwrap_or_default();
+                return Some(format!(
+                    "{name} cannot run service {}: {reason}{hint}",
+                    task.service.name
+                ));
+            }
+            room.add(task, &[]);
+        }
+        None
+    }
+
+    /// The tasks that would run on the target, one for each slot.
+    fn successors(&self, to: &Node) -> Vec<Task> {
+        let slots: BTreeMap<(&str, u64), &Arc<Task>> = self
+            .tasks
+            .iter()
+            .map(|task| ((task.service_id.as_str(), task.slot), task))
+            .collect();
+        let successor = |task: &Arc<Task>| {
+            let service = self.state.services.get(&task.service_id)?;
+            Some(Task {
+                service_id: service.id.clone(),
+                service: task.service.clone(),
+                slot: task.slot,
+                spec: service.spec.task.clone(),
+                ports: service.ports.clone(),
+                volume_node: to.id.clone(),
+                ..Task::default()
+            })
+        };
+        slots.into_values().filter_map(successor).collect()
+    }
+}
+
+/// Names the label if only constraints that pin the task keep it from the node.
+fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
+    let constraints = constraint::parse_all(&task.spec.placement.as_ref()?.constraints)?;
+    let is_pinned = constraints.iter().all(|one| one.is_pin() || one.is_met(to));
+    is_pinned
+        .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
+}
+
+/// The node's roles in moves. The source has no part in a move that failed, nor in a fail-over until that is decided.
+pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
+    let item = |of: &VolumeMove| {
+        let is_source = of.from == node_id;
+        let (own, peer_id) = if is_source {
+            (&of.source, &of.to)
+        } else {
+            (&of.target, &of.from)
+        };
+        if !is_source && of.to != node_id || own.is_done || of.phase() == MovePhase::Waiting {
+            return None;
+        }
+        if is_source && of.recovery_point.is_some() && !of.phase().is_decided() {
+            return None;
+        }
+        let mut item = MoveItem {
+            replication_id: of.recovery_point.as_ref().map(|copy| copy.replication_id.clone()),
+            id: of.id.clone(),
+            phase: of.phase,
+            is_source,
+            volumes: of.volumes.clone(),
+            created_at: of.meta.created_at,
+            peer: state
+                .nodes
+                .get(peer_id)
+                .map(|node| peer(node))
+                .unwrap_or_default(),
+            target: of.target.clone(),
+            ..MoveItem::default()
+        };
+        if !is_source && of.phase().is_under_way() {
+            add_needs(state, of, &mut item);
+        }
+        Some(item)
+    };
+    state.volume_moves.values().filter_map(|of| item(of)).collect()
+}
+
+pub fn peer(node: &Node) -> MovePeer {
+    let keys = [&node.key, &node.former_key].into_iter();
+    MovePeer {
+        node_id: node.id.clone(),
+        name: node_name(node).to_string(),
+        address: node.address.clone(),
+        keys: keys.filter(|key| !key.is_empty()).cloned().collect(),
+    }
+}
+
+/// Lists what the tasks need on the target besides their data.
+fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
+    let group = Users::on(state, &of.from).group(&of.volumes);
+    let (mut images, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    for service in group
+        .tasks
+        .iter()
+        .filter_map(|task| state.services.get(&task.service_id))
+    {
+        let container = &service.spec.task.container;
+        images.insert(MoveImage {
+            name: container.image.clone(),
+            auth: container.registry_auth.clone(),
+        });
+        let binds = container.mounts.iter();
+        let binds = binds.filter(|mount| mount.kind() == MountKind::Bind && !mount.bind.create_mountpoint);
+        let moves = |source: &str| {
+            of.volumes
+                .iter()
+                .any(|folder| bind_mounts::is_within(source, folder))
+        };
+        let fixed = binds.filter(|mount| !mount.source.contains("{{") && !moves(&mount.source));
+        paths.extend(fixed.map(|mount| mount.source.clone()));
+        let inside = bind_mounts::bound(&service.spec.task).filter(|source| moves(source));
+        paths.extend(inside.map(str::to_string));
+    }
+    item.images = images.into_iter().collect();
+    item.needed_paths = paths.into_iter().collect();
+}
+
+/// Warns if an update's constraints rule out a node that has the service's data. `spec` is the new spec.
+pub fn warning(state: &ClusterState, service: &Service, spec: &ServiceSpec) -> Option<String> {
+    let updated = Service {
+        spec: spec.clone(),
+        ..service.clone()
+    };
+    let texts = &spec.task.placement.as_ref()?.constraints;
+    let constraints = constraint::parse_all(texts)?;
+    let is_unpinned = spec.labels.get(UNPIN_LABEL).is_some_and(|value| value == "true");
+    let tasks = state
+        .tasks
+        .by(By::Service, &service.id)
+        .filter(|task| is_wanted(task));
+    let mut tied = tasks.filter(|task| !task.preassigned && local::is_tied(state, &updated, task));
+    tied.find_map(|task| {
+        let node = state.nodes.get(local::node_with_data(task))?;
+        let is_allowed = constraints.iter().all(|one| one.is_met(node) || is_unpinned && one.is_pin());
+        (!is_allowed).then(|| {
+            format!(
+                "the data of service {} is on {}, which the constraints rule out. The task waits until you run 'skep volume move', or add the label {AFFINITY_LABEL}=false to start with empty volumes",
+                spec.name,
+                node_name(node)
+            )
+        })
+    })
+}

@@ -1,0 +1,134 @@
+//! The rule that decides what the tasks of a group of volumes may start on.
+
+use skep_model::*;
+
+use super::group::Group;
+use super::lookup;
+use crate::state::ClusterState;
+
+pub enum Decision<'a> {
+    /// The volumes have their valid data, or it is settled where they get it from.
+    Start,
+    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each gets a new generation that
+    /// begins with its backup, or without data if it has none.
+    Recover(Vec<&'a VolumeRecord>),
+    /// The tasks wait because of this volume.
+    Wait(&'a VolumeRecord, Reason<'a>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Reason<'a> {
+    /// The record is unverified, and this node has not reported its volumes.
+    Unscanned(&'a str),
+    /// This node has a newer generation.
+    NewerOn(&'a str),
+    /// The tasks also need this volume, which is on another node.
+    Split(&'a VolumeRecord),
+    /// The data is unavailable, and a person must choose what replaces it.
+    Unavailable,
+    /// The data is unavailable, and its backup is not from the same time as the data of this volume.
+    Inconsistent(&'a VolumeRecord),
+    /// The backup would be restored, but each node uses another volume of that name. Only `placement.rs` finds this.
+    NoFreeNode,
+}
+
+pub fn decide<'a>(group: &Group<'a>) -> Decision<'a> {
+    let state = group.state;
+    for record in group.volumes.iter().copied() {
+        if let Some(replica) = lookup::newer_replica(record) {
+            return Decision::Wait(record, Reason::NewerOn(&replica.node_id));
+        }
+        if let Some(node_id) = pending_scan(state).filter(|_| record.is_unverified) {
+            return Decision::Wait(record, Reason::Unscanned(node_id));
+        }
+    }
+    let mut pinned = (group.volumes.iter().copied()).filter(|record| lookup::is_pinned(state, record));
+    if let Some(first) = pinned.next()
+        && let Some(other) = pinned.find(|other| other.node_id != first.node_id)
+    {
+        return Decision::Wait(other, Reason::Split(first));
+    }
+    let (gone, intact): (Vec<_>, Vec<_>) =
+        (group.volumes.iter().copied()).partition(|record| is_unavailable(state, record));
+    if gone.is_empty() || gone.iter().any(|record| lookup::is_being_replaced(state, record)) {
+        return Decision::Start;
+    }
+    for record in gone.iter().copied() {
+        if let Some(reason) = failed_precondition(group, record) {
+            return Decision::Wait(record, reason);
+        }
+    }
+    match inconsistency(group, &gone, &intact) {
+        Some((record, other)) => Decision::Wait(record, Reason::Inconsistent(other)),
+        None => Decision::Recover(gone),
+    }
+}
+
+/// A node that is not down, and has yet to report its volumes.
+pub fn pending_scan(state: &ClusterState) -> Option<&str> {
+    let mut nodes = state.volume_scans.keys().map(String::as_str);
+    nodes.find(|node_id| state.may_run(node_id))
+}
+
+/// Whether the volume lacks its valid data, and nothing has been chosen to replace it.
+pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
+    let is_lost = lookup::is_lost(state, record);
+    match (record.has_data(), record.state()) {
+        (false, found) => {
+            record.source() == VolumeSource::Adopt && found == VolumeState::Mismatch && !is_lost
+        }
+        (true, _) if is_lost => true,
+        // The node adopts what it finds if nothing else is known.
+        (true, VolumeState::Missing | VolumeState::Unmarked | VolumeState::Unreadable) => {
+            !may_adopt(state, record)
+        }
+        (true, found) => found == VolumeState::Mismatch,
+    }
+}
+
+/// Whether no other data of the volume is known, and none can become known.
+pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
+    record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
+}
+
+/// Whether a node has, or may have, a newer generation than the record.
+pub fn may_be_outdated(state: &ClusterState, record: &VolumeRecord) -> bool {
+    record.is_unverified && (!state.volume_scans.is_empty() || lookup::newer_replica(record).is_some())
+}
+
+/// Why data other than the volume's recorded backup may be the newest.
+fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
+    let state = group.state;
+    if let Some(node_id) = state.volume_scans.keys().next().filter(|_| record.is_unverified) {
+        return Some(Reason::Unscanned(node_id));
+    }
+    let is_doubtful = !lookup::is_lost(state, record)
+        && match record.state() {
+            VolumeState::Missing => !record.is_established,
+            VolumeState::Unmarked => group.backup_of(record).is_some(),
+            _ => true,
+        };
+    let has_newer = lookup::newest_standby(state, record).is_some()
+        || record.has_unrecorded_backups && group.uses_backups(record);
+    (is_doubtful || has_newer).then_some(Reason::Unavailable)
+}
+
+/// A volume that would be restored, and another volume whose data would be from another time.
+fn inconsistency<'a>(
+    group: &Group<'a>,
+    gone: &[&'a VolumeRecord],
+    intact: &[&'a VolumeRecord],
+) -> Option<(&'a VolumeRecord, &'a VolumeRecord)> {
+    let backup_id = |record| group.backup_of(record).map(|backup| &backup.id);
+    let restored = gone.iter().copied().find(|record| backup_id(record).is_some())?;
+    let differs = |record| backup_id(record).is_some_and(|id| Some(id) != backup_id(restored));
+    let mut saved = intact
+        .iter()
+        .copied()
+        .filter(|record| backup_id(record).is_some());
+    let other = saved.find(|record| record.has_data() || differs(record));
+    Some((
+        restored,
+        other.or_else(|| gone.iter().copied().find(|record| differs(record)))?,
+    ))
+}

@@ -1,0 +1,93 @@
+//! Finds the volumes that belong together because tasks link them. They stay on one node, and come from one point in time.
+
+use skep_model::*;
+
+use super::lookup;
+use crate::state::{ClusterState, is_wanted};
+use crate::volume::backups::labels::{copies_itself, exclusion};
+use crate::volume::local;
+
+pub struct Group<'a> {
+    pub state: &'a ClusterState,
+    pub volumes: Vec<&'a VolumeRecord>,
+    /// The tasks that mount the volumes. A task without an id stands for a slot.
+    pub tasks: Vec<Task>,
+}
+
+impl<'a> Group<'a> {
+    pub fn of_task(state: &'a ClusterState, task: &Task) -> Group<'a> {
+        let mut group = Group {
+            state,
+            volumes: lookup::of_task(state, task),
+            tasks: Vec::new(),
+        };
+        if !group.volumes.is_empty() {
+            group.tasks.push(task.clone());
+            group.close();
+        }
+        group
+    }
+
+    pub fn of_volume(state: &'a ClusterState, record: &'a VolumeRecord) -> Group<'a> {
+        let mut group = Group {
+            state,
+            volumes: vec![record],
+            tasks: Vec::new(),
+        };
+        group.close();
+        group
+    }
+
+    /// Adds the other volumes of all tasks that mount one of the group's.
+    fn close(&mut self) {
+        let state = self.state;
+        let mut next = 0;
+        while let Some(record) = self.volumes.get(next).copied() {
+            next += 1;
+            for (service, slot) in record
+                .users
+                .iter()
+                .filter_map(|user| lookup::slot_of(state, user))
+            {
+                let task = lookup::placeholder(service, slot);
+                let own = lookup::own(state, &task);
+                if own.iter().any(|other| other.id == record.id) {
+                    self.add(task, own);
+                }
+            }
+            for task in lookup::live_tasks(state, record).filter(|task| is_wanted(task) && task.preassigned) {
+                self.add(task.clone(), lookup::of_task(state, task));
+            }
+        }
+    }
+
+    fn add(&mut self, task: Task, volumes: Vec<&'a VolumeRecord>) {
+        let is_same = |other: &Task| (&other.service_id, other.slot) == (&task.service_id, task.slot);
+        if !self.tasks.iter().any(is_same) {
+            self.tasks.push(task);
+        }
+        for record in volumes {
+            if self.volumes.iter().all(|known| known.id != record.id) {
+                self.volumes.push(record);
+            }
+        }
+    }
+
+    /// Whether a backup may take the place of the volume's data. Labels switch that off, and an old disk can break a cluster.
+    pub fn uses_backups(&self, record: &VolumeRecord) -> bool {
+        let writers: Vec<(&Service, &Task)> = (self.tasks.iter())
+            .filter(|task| local::written_by(self.state, task).contains(&record.name))
+            .filter_map(|task| Some((&**self.state.services.get(&task.service_id)?, task)))
+            .collect();
+        let is_saved = writers
+            .iter()
+            .any(|(service, task)| exclusion(service, task).is_none());
+        let is_cluster = writers.iter().any(|(service, _)| copies_itself(&service.spec));
+        writers.is_empty() || is_saved && !is_cluster
+    }
+
+    /// The backup that replaces the volume's data if that is lost.
+    pub fn backup_of(&self, record: &'a VolumeRecord) -> Option<&'a BackupRef> {
+        record.backup.as_ref().filter(|_| self.uses_backups(record))
+    }
+}

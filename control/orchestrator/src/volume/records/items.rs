@@ -1,0 +1,62 @@
+//! Builds what a node is told about its volumes: the markers to expect, and what to do if the data has another marker.
+
+use skep_model::*;
+
+use super::decision::{Decision, decide, may_adopt, may_be_outdated};
+use super::group::Group;
+use super::{candidates, lookup};
+use crate::state::{By, ClusterState};
+
+pub fn items(state: &ClusterState, node_id: &str) -> Items {
+    let mut items = Items::default();
+    if let Some(&index) = state.volume_scans.get(node_id) {
+        items.put(VolumeScanItem { index });
+    }
+    for record in state.volumes.by(By::Node, node_id) {
+        if record.node_id == node_id {
+            items.put(item(state, record));
+        } else if record.left.iter().any(|id| id == node_id)
+            && !items.volumes.contains_key(&record.name)
+            && lookup::has_stray_task(state, record, node_id)
+        {
+            // The planner is about to replace that task.
+            items.put(VolumeItem {
+                expected: record.marker(),
+                source: VolumeSource::Wait as i32,
+                blocked: format!("volume {} is on {}", record.name, record.hostname),
+                ..VolumeItem::default()
+            });
+        }
+    }
+    items
+}
+
+fn item(state: &ClusterState, record: &VolumeRecord) -> VolumeItem {
+    let source = match record.is_established {
+        false => record.source(),
+        true if may_adopt(state, record) => VolumeSource::Adopt,
+        true => VolumeSource::Wait,
+    };
+    let backup = record.backup.as_ref().filter(|_| source == VolumeSource::Backup);
+    VolumeItem {
+        expected: record.marker(),
+        source: source as i32,
+        backup: backup.map(|backup| backup.id.clone()).unwrap_or_default(),
+        resumes: record.resumes,
+        blocked: blocked(state, record).unwrap_or_default(),
+        users: record.users.clone(),
+        state: record.state,
+    }
+}
+
+/// Why the volume must not be used, for users. Takes almost no time for a volume that is in place.
+pub fn blocked(state: &ClusterState, record: &VolumeRecord) -> Option<String> {
+    if !may_be_outdated(state, record) && !record.state().is_unavailable() {
+        return None;
+    }
+    let group = Group::of_volume(state, record);
+    match decide(&group) {
+        Decision::Wait(cause, reason) => Some(candidates::error(&group, cause, reason)),
+        Decision::Start | Decision::Recover(_) => None,
+    }
+}

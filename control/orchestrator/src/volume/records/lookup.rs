@@ -1,0 +1,239 @@
+//! Finds the records of a task's volumes, and tells what is known about one record.
+
+use skep_model::*;
+
+use crate::state::*;
+use crate::volume::backups::labels::exclusion;
+use crate::volume::local;
+use crate::{constraint, imported, placement};
+
+/// A host that joins again may do so this long before the managers count its old node as down.
+const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
+
+/// A local volume or labelled folder that a task mounts.
+pub struct LocalMount {
+    pub name: String,
+    /// The task's slot keeps its volume on whichever node. Otherwise each node has a volume of its own, as for a global service.
+    pub follows_slot: bool,
+    /// The task's data is worth a record. That is not so if the task only reads it, or if it is a cache.
+    pub needs_record: bool,
+}
+
+/// The task's local mounts, except those that are named after the task.
+pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
+    let Some(service) = state.services.get(&task.service_id) else {
+        return Vec::new();
+    };
+    if task.spec.container.mounts.is_empty() {
+        return Vec::new();
+    }
+    let stays = placement::stays_with_data(service);
+    let is_kept = stays || exclusion(service, task).is_none();
+    let written = local::written_by(state, task);
+    let named = local::mounts_of(task)
+        .filter(|mount| !local::is_named_after_task(mount))
+        .map(|mount| (local::expanded(state, task, &mount.source), local::varies(mount)));
+    let folders = local::folders_of(state, task).map(|folder| (folder.to_string(), false));
+    let mount = |(name, varies): (String, bool)| LocalMount {
+        follows_slot: stays && !task.preassigned && !varies,
+        needs_record: is_kept && written.contains(&name),
+        name,
+    };
+    named.chain(folders).map(mount).collect()
+}
+
+/// The volumes that the task's slot has used under the names that the task mounts.
+pub fn own<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
+    let mounts = mounts(state, task);
+    if mounts.is_empty() {
+        return Vec::new();
+    }
+    let is_mounted = |name: &String| {
+        mounts
+            .iter()
+            .any(|mount| mount.follows_slot && mount.name == *name)
+    };
+    local::used_by(state, &local::user_of(task))
+        .filter(|record| record.state() != VolumeState::External && is_mounted(&record.name))
+        .collect()
+}
+
+/// The volumes that decide where the task runs: its slot's own, and those that it shares with another service or inherits.
+pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
+    let mut records = own(state, task);
+    for mount in mounts(state, task) {
+        if records.iter().any(|record| record.name == mount.name) {
+            continue;
+        }
+        let pinned = records.iter().find(|record| is_pinned(state, record));
+        let before = imported::pinned_node(state, task).unwrap_or(&task.volume_node);
+        let node_id = pinned.map_or(before, |record| &record.node_id);
+        let fits = |record: &&VolumeRecord| {
+            let was_there = record.node_id == node_id || record.left.iter().any(|id| id == node_id);
+            was_there || !state.nodes.contains_key(node_id) || is_lost(state, record)
+        };
+        let found = match mount.follows_slot {
+            true => shared(state, task, &mount.name).filter(fits),
+            false => of_host(state, &task.node_id, &mount.name),
+        };
+        records.extend(found);
+    }
+    records
+}
+
+/// The only volume of this name, if the task may use it. Replicas that mount the same name each get a volume of their own.
+fn shared<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
+    let mut records = local::named(state, name).filter(|record| has_history(state, record));
+    let record = records.next().filter(|_| records.next().is_none())?;
+    let is_allowed = !record.left.is_empty() || allows(state, task, &record.node_id);
+    // The tasks of a job spread over the nodes.
+    let is_of_job =
+        |user: &String| slot_of(state, user).is_some_and(|(service, _)| service.id == task.service_id);
+    let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_of_job);
+    (is_allowed && !is_taken && local::unique_of(state, task).contains(name)).then_some(record)
+}
+
+/// The node's volume of this name, or the lost volume of an earlier node with the same host name.
+fn of_host<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+    let hostname = node_name(state.nodes.get(node_id)?);
+    local::record(state, node_id, name).or_else(|| {
+        local::named(state, name)
+            .find(|record| record.users.is_empty() && record.hostname == hostname && is_lost(state, record))
+    })
+}
+
+/// Whether the task's constraints allow the node. True for a node that was removed.
+pub fn allows(state: &ClusterState, task: &Task, node_id: &str) -> bool {
+    let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
+    let node = state.nodes.get(node_id);
+    node.is_none_or(|node| constraint::unmet(texts, node).is_none())
+}
+
+/// A task without an id that stands for a slot of the service.
+pub fn placeholder(service: &Service, slot: u64) -> Task {
+    Task {
+        service_id: service.id.clone(),
+        service: Annotations {
+            name: service.spec.name.clone(),
+            labels: service.spec.labels.clone(),
+        }
+        .into(),
+        slot,
+        spec: service.spec.task.clone(),
+        ..Task::default()
+    }
+}
+
+/// The service and the slot of an entry in [`VolumeRecord::users`], if the service exists.
+pub fn slot_of<'a>(state: &'a ClusterState, user: &str) -> Option<(&'a Service, u64)> {
+    let (name, slot) = user.rsplit_once('.')?;
+    Some((state.service_named(name)?, slot.parse().ok()?))
+}
+
+/// The tasks of a user, including those that have ended.
+pub fn tasks_of<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+    slot_of(state, user).into_iter().flat_map(|(service, slot)| {
+        let tasks = state.tasks.by(By::Service, &service.id).map(|task| &**task);
+        tasks.filter(move |task| !task.preassigned && task.slot == slot)
+    })
+}
+
+/// The tasks on the volume's node whose containers may use it.
+pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl Iterator<Item = &'a Task> {
+    local::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
+}
+
+/// Whether a task of one of the volume's users is wanted on this node, although the data has left it.
+pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
+    let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
+    node_id != record.node_id
+        && tasks.any(|task| is_wanted(task) && record.users.contains(&local::user_of(task)))
+}
+
+pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
+    !state.nodes.contains_key(&record.node_id)
+}
+
+/// Whether the volume's users must run on its node. A volume that no task has run on does not hold a task that fails to start.
+pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
+    let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
+    !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
+}
+
+fn has_history(state: &ClusterState, record: &VolumeRecord) -> bool {
+    record.state() != VolumeState::External
+        && (record.has_data() || record.backup.is_some() || is_pinned(state, record))
+}
+
+/// Whether a restore or a move works on the volume.
+pub fn is_being_replaced(state: &ClusterState, record: &VolumeRecord) -> bool {
+    let name = std::slice::from_ref(&record.name);
+    let mut jobs = state.volume_jobs.values();
+    let mut moves = state.volume_moves.values();
+    jobs.any(|job| job.kind() == VolumeJobKind::Restore && job.shares(&record.node_id, name).is_some())
+        || moves.any(|of| {
+            of.from == record.node_id && !of.phase().is_decided() && of.volumes.contains(&record.name)
+        })
+}
+
+/// The newest complete copy of the volume, if it is newer than the recorded backup.
+pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Option<&'a VolumeReplication> {
+    let name = std::slice::from_ref(&record.name);
+    let replications = state
+        .volume_replications
+        .values()
+        .map(|replication| &**replication);
+    replications
+        .filter(|replication| {
+            replication.covers(&record.node_id, name) && state.nodes.contains_key(&replication.to)
+        })
+        .filter(|replication| replication.is_complete() && replication.standby.at >= record.saved_at())
+        .max_by_key(|replication| replication.standby.at)
+}
+
+/// Whether the volume may have data in a backup or a copy.
+pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
+    record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
+}
+
+/// Whether the replica is newer than the recorded data. A generation that had no data yet when the state was
+/// saved may have been placed on any node since.
+pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
+    replica.marker.generation >= record.generation + u64::from(record.has_data())
+}
+
+/// The newest generation that a node has from a history that the managers have lost.
+pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
+    let replicas = record.replicas.iter();
+    replicas
+        .filter(|replica| record.is_unverified && is_newer(record, replica))
+        .max_by_key(|replica| replica.marker.generation)
+}
+
+/// The valid data on a host that has joined again as a new node. A node that joined while the old one was up is a clone, and its
+/// data is out of date.
+pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> Option<&'a VolumeReplica> {
+    let lost_at = match state.nodes.get(&record.node_id) {
+        Some(node) if node.state() == NodeState::Down => node.down_since,
+        Some(_) => return None,
+        None => record.lost_at,
+    };
+    let has_rejoined = |node: &Node| !node.has_left && node.meta.created_at + REJOIN_TOLERANCE >= lost_at;
+    let expected = record.marker();
+    record.replicas.iter().find(|replica| {
+        replica.node_id != record.node_id
+            && replica.marker.satisfies(&expected)
+            && state
+                .nodes
+                .get(&replica.node_id)
+                .is_some_and(|node| has_rejoined(node))
+    })
+}
+
+/// The volume that has taken the place of `lost` in this swarm: it has the same name, and one of the same users or the same host.
+pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
+    local::named(state, &lost.name).find(|other| match lost.users.is_empty() {
+        true => other.hostname == lost.hostname,
+        false => other.users.iter().any(|user| lost.users.contains(user)),
+    })
+}

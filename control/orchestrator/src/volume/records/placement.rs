@@ -1,0 +1,146 @@
+//! Tells the scheduler on which node a task finds the data of its local volumes.
+
+use std::sync::Arc;
+
+use skep_model::*;
+
+use super::decision::{Decision, Reason, decide};
+use super::group::Group;
+use super::{candidates, lookup};
+use crate::state::{ClusterState, is_wanted};
+use crate::volume::local::{self, Bar};
+
+#[derive(Default)]
+pub struct DataPlacement<'a> {
+    /// The task has recorded volumes. They decide, and the history of its slot does not.
+    pub is_recorded: bool,
+    /// The only node that may run the task.
+    pub node_id: Option<&'a str>,
+    /// Why no node may run the task now, for users.
+    pub blocked: Option<String>,
+    /// The nodes that must not get the task.
+    pub bars: Vec<Bar>,
+}
+
+impl<'a> DataPlacement<'a> {
+    pub fn of(state: &'a ClusterState, task: &Task) -> DataPlacement<'a> {
+        if task.spec.container.mounts.is_empty() {
+            return DataPlacement::default();
+        }
+        let group = Group::of_task(state, task);
+        let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record));
+        let mut placement = DataPlacement {
+            is_recorded: !group.volumes.is_empty(),
+            node_id: pinned.map(|record| record.node_id.as_str()),
+            blocked: None,
+            bars: local::bars(state, task),
+        };
+        if let Some((record, reason)) = failed_precondition(&group) {
+            placement.blocked = Some(candidates::error(&group, record, reason));
+        } else if let Some(record) = group.volumes.iter().find(|record| is_in_transit(state, record)) {
+            placement.blocked = Some(format!("waiting for the failover of {}", record.name));
+        } else if placement.is_recorded && !task.preassigned {
+            placement.bars.extend(bars(&group, pinned.is_some()));
+        }
+        placement
+    }
+
+    pub fn allows(&self, node_id: &str) -> bool {
+        self.blocked.is_none()
+            && self.node_id.is_none_or(|pinned| pinned == node_id)
+            && self.bars.iter().all(|bar| bar.node_id != node_id)
+    }
+}
+
+/// Whether a standby is taking over from a removed node. The volume has no node until that is decided.
+fn is_in_transit(state: &ClusterState, record: &VolumeRecord) -> bool {
+    lookup::is_lost(state, record) && lookup::is_being_replaced(state, record)
+}
+
+/// Why no node may run the group's tasks, and the volume that causes it.
+pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
+    if let Decision::Wait(record, reason) = decide(group) {
+        return Some((record, reason));
+    }
+    let state = group.state;
+    let mut records = group.volumes.iter().copied();
+    let record = records.find(|record| needs_restore(group, record) && !record.users.is_empty())?;
+    let is_active = |node: &&Arc<Node>| node.spec.availability() == Availability::Active;
+    let mut nodes = state.ready_nodes().filter(is_active).peekable();
+    nodes.peek()?;
+    let bars = bars(group, true);
+    let is_full = nodes.all(|node| bars.iter().any(|bar| bar.node_id == node.id));
+    is_full.then_some((record, Reason::NoFreeNode))
+}
+
+/// The nodes that cannot take the group's volumes that have no node yet.
+fn bars(group: &Group, is_pinned: bool) -> Vec<Bar> {
+    let state = group.state;
+    let (mut bars, mut last_resort) = (Vec::new(), Vec::new());
+    for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
+        for other in local::named(state, &record.name).filter(|other| other.id != record.id) {
+            let bar = Bar {
+                node_id: other.node_id.clone(),
+                text: format!("{} has another volume named {}", other.hostname, other.name),
+            };
+            match lookup::is_pinned(state, other) {
+                true if is_spare(state, other, record) => last_resort.push(bar),
+                true => bars.push(bar),
+                false => {}
+            }
+        }
+    }
+    if is_pinned {
+        return bars;
+    }
+    let is_open = |bars: &[Bar], node: &Node| {
+        node.spec.availability() == Availability::Active
+            && bars.iter().all(|bar| bar.node_id != node.id)
+            && group
+                .tasks
+                .iter()
+                .all(|task| lookup::allows(state, task, &node.id))
+    };
+    if !state.ready_nodes().any(|node| is_open(&bars, node)) {
+        return bars;
+    }
+    // All tasks follow the first one, so its node must suit the others too.
+    for node_id in state.nodes.keys() {
+        let mut others = group.tasks.iter().skip(1);
+        if let Some(task) = others.find(|task| !lookup::allows(state, task, node_id)) {
+            let text = format!(
+                "service {} shares a volume, and may not run there",
+                task.service.name
+            );
+            let node_id = node_id.clone();
+            bars.push(Bar { node_id, text });
+        }
+    }
+    if state
+        .ready_nodes()
+        .any(|node| is_open(&bars, node) && is_open(&last_resort, node))
+    {
+        bars.extend(last_resort);
+    }
+    bars
+}
+
+/// Whether the volume's backup will replace what its next node has under that name.
+fn needs_restore(group: &Group, record: &VolumeRecord) -> bool {
+    match record.has_data() {
+        true => lookup::is_lost(group.state, record) && group.backup_of(record).is_some(),
+        false => record.source() == VolumeSource::Backup && !lookup::is_pinned(group.state, record),
+    }
+}
+
+/// Whether `other` only belongs to replicas of the same services as `record`, and these replicas were scaled away.
+fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
+    let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
+    let is_gone = |user: &String| {
+        service_id(user).is_some_and(|id| record.users.iter().any(|own| service_id(own) == Some(id)))
+            && !lookup::tasks_of(state, user).any(is_wanted)
+    };
+    !other.users.is_empty()
+        && other.users.iter().all(is_gone)
+        && lookup::live_tasks(state, other).next().is_none()
+}

@@ -1,0 +1,217 @@
+//! Decides whether a copy can take over from a node that is down, and builds the move that does it. `core/plan/moves.rs` takes that
+//! move from the phase `Sending` on: the standby node unpacks the copy, the tasks start there, and the source retains its newer data
+//! when it comes back.
+
+use skep_model::*;
+
+use crate::state::{By, ClusterState, node_name};
+use crate::volume::local;
+use crate::volume::moves::Users;
+use crate::volume::records::group::Group;
+use crate::volume::records::{candidates, lookup};
+
+/// The complete copies of these volumes on the node, newest first.
+pub fn complete_standbys<'a>(
+    state: &'a ClusterState,
+    node_id: &str,
+    volumes: &[String],
+) -> Vec<&'a VolumeReplication> {
+    let all = state
+        .volume_replications
+        .values()
+        .map(|replication| &**replication);
+    let mut replications: Vec<_> = all
+        .filter(|replication| replication.is_complete() && replication.covers(node_id, volumes))
+        .collect();
+    replications.sort_by_key(|replication| std::cmp::Reverse(replication.standby.at));
+    replications
+}
+
+/// Whether the node can still provide the data of these volumes, so that no copy may take over. A node that cannot run tasks may
+/// have a dead disk.
+pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool {
+    let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
+    let mut records = names
+        .iter()
+        .filter_map(|name| local::record(state, node_id, name));
+    state.may_run(node_id)
+        && !state.nodes.get(node_id).is_some_and(|node| is_broken(node))
+        && !records.any(|record| record.state().is_unavailable())
+}
+
+/// The node's copies that are the newest known data of a volume.
+fn needed_standbys<'a>(
+    state: &'a ClusterState,
+    node_id: &'a str,
+) -> impl Iterator<Item = &'a VolumeReplication> {
+    let replications = state
+        .volume_replications
+        .values()
+        .map(|replication| &**replication);
+    replications.filter(move |replication| {
+        let mut records = replication
+            .volumes
+            .iter()
+            .filter_map(|name| local::record(state, node_id, name));
+        replication.from == node_id && records.any(|record| lookup::newest_standby(state, record).is_some())
+    })
+}
+
+fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a str) -> impl Iterator<Item = &'a VolumeRecord> {
+    let records = state.volumes.by(By::Node, node_id).map(|record| &**record);
+    records.filter(move |record| record.node_id == node_id && record.has_data())
+}
+
+/// The command that goes on with a volume of the node, if its host has joined again with the data.
+fn rejoined(state: &ClusterState, node_id: &str) -> Option<String> {
+    volumes_on(state, node_id).find_map(|record| {
+        let replica = lookup::rejoined_replica(state, record)?;
+        let (volume, node) = (
+            candidates::reference(state, record),
+            candidates::node_reference(state, &replica.node_id),
+        );
+        Some(format!(
+            "its host has joined again with the data of {}: skep volume choose {volume} node:{node}",
+            record.name
+        ))
+    })
+}
+
+/// Tells users how to go on while a node with data is down.
+pub fn way_out(state: &ClusterState, node_id: &str) -> String {
+    let name = candidates::node_reference(state, node_id);
+    if let Some(advice) = rejoined(state, node_id) {
+        return advice;
+    }
+    let mut replications = needed_standbys(state, node_id).peekable();
+    if let Some(first) = replications.peek().copied() {
+        let is_stuck = replications.all(|replication| propose(state, node_id, &replication.volumes).is_err());
+        let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
+        if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
+            let command = candidates::command(&Group::of_volume(state, record), record, None);
+            return format!("start {name} again, or let the copy's node take the tasks; or run {command}");
+        }
+        return format!(
+            "start {name} again; or, if it stays off, go on with the copy: skep volume failover --from {name}"
+        );
+    }
+    let (saved, unsaved): (Vec<_>, Vec<_>) =
+        volumes_on(state, node_id).partition(|record| lookup::is_protected(state, record));
+    let data = match (saved.is_empty(), unsaved.is_empty()) {
+        (true, _) => "empty volumes".to_string(),
+        (false, true) => "the newest backups".to_string(),
+        (false, false) => {
+            let names: Vec<&str> = unsaved.iter().map(|record| record.name.as_str()).collect();
+            format!("the newest backups, and without the data of {}", names.join(", "))
+        }
+    };
+    format!("start {name} again; or, if it is lost for good, go on with {data}: docker node rm {name}")
+}
+
+/// The fail-over of these volumes and of those that belong to them. The move has no id yet.
+///
+/// # Errors
+/// Why no copy can take over now. The text is for users.
+pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Result<VolumeMove, String> {
+    if has_source(state, node_id, volumes) {
+        let name = state.name_of_node(node_id);
+        return Err(format!(
+            "{name} is not down, so 'skep volume move' can move the data without a loss"
+        ));
+    }
+    let users = Users::on(state, node_id);
+    let with = |replication: &VolumeReplication| {
+        let group = users.group(&[volumes, &replication.volumes].concat());
+        if let Some(missing) = group
+            .volumes
+            .iter()
+            .find(|volume| !replication.volumes.contains(volume))
+        {
+            return Err(format!("the copy lacks {missing}, which the same tasks use"));
+        }
+        let standby = state
+            .nodes
+            .get(&replication.to)
+            .ok_or("the node with the copy was removed")?;
+        if standby.state() == NodeState::Down {
+            return Err(format!("{} has the copy, and is down too", node_name(standby)));
+        }
+        if let Some(reason) = group
+            .failed_precondition()
+            .or_else(|| group.unschedulable_reason(standby, &[]))
+        {
+            return Err(reason);
+        }
+        Ok(VolumeMove {
+            volumes: replication.volumes.clone(),
+            from: replication.from.clone(),
+            to: replication.to.clone(),
+            services: group.services().into_iter().map(str::to_string).collect(),
+            recovery_point: Some(RecoveryPoint {
+                replication_id: replication.id.clone(),
+                at: replication.standby.at,
+            }),
+            ..VolumeMove::default()
+        })
+    };
+    let mut results = complete_standbys(state, node_id, volumes).into_iter().map(with);
+    let newest = results
+        .next()
+        .unwrap_or_else(|| Err("there is no copy".to_string()));
+    newest.or_else(|reason| results.find_map(Result::ok).ok_or(reason))
+}
+
+/// The fail-over of one of these volumes from the node that is not decided yet.
+pub fn under_way<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
+    of_volumes(state, node_id, volumes).find(|of| !of.phase().is_decided())
+}
+
+/// All fail-overs of one of these volumes from the node.
+pub fn of_volumes<'a>(
+    state: &'a ClusterState,
+    node_id: &str,
+    volumes: &[String],
+) -> impl Iterator<Item = &'a VolumeMove> {
+    let all = state.volume_moves.values().map(|of| &**of);
+    all.filter(move |of| {
+        of.recovery_point.is_some()
+            && of.from == node_id
+            && of.volumes.iter().any(|volume| volumes.contains(volume))
+    })
+}
+
+/// The names under which nodes have kept the data that a fail-over left behind, each with its fail-over.
+pub fn left_behind(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
+    let all = state
+        .volume_moves
+        .values()
+        .filter(|of| of.recovery_point.is_some());
+    all.flat_map(|of| of.source.kept.iter().map(move |name| (name, &**of)))
+}
+
+/// Why the node must not be removed yet. Its tasks would start elsewhere without their data, although there is a copy.
+pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
+    // A standby node that is down may only be rebooting.
+    let replication = needed_standbys(state, node_id).find(|replication| {
+        replication.is_complete() && replication.expires_at == 0 && state.nodes.contains_key(&replication.to)
+    })?;
+    if let Some(advice) = rejoined(state, node_id) {
+        return Some(format!(
+            "node {} has volumes, and {advice}",
+            state.name_of_node(node_id)
+        ));
+    }
+    let name = state.name_of_node(node_id);
+    let standby = state.name_of_node(&replication.to);
+    let advice = if has_source(state, node_id, &replication.volumes) {
+        format!("Run 'skep volume move --from {name}' first")
+    } else if state.may_run(&replication.to) {
+        format!("Run 'skep volume failover --from {name}' first")
+    } else {
+        format!("Start {standby}, and run 'skep volume failover --from {name}' first")
+    };
+    Some(format!(
+        "node {name} has the data of {}, and {standby} has a copy. {advice}. To go on without the data, give its services the label skep.volume.replication=off",
+        replication.volumes.join(", ")
+    ))
+}

@@ -1,0 +1,84 @@
+//! Builds what a node is told about copies and leases.
+
+use skep_model::*;
+
+use super::failover;
+use super::lease::key_for;
+use crate::state::ClusterState;
+use crate::volume::moves::peer;
+
+pub fn items(state: &ClusterState, node_id: &str) -> Items {
+    let mut items = Items::default();
+    for replication in state
+        .volume_replications
+        .values()
+        .filter(|replication| replication.from == node_id || replication.to == node_id)
+    {
+        items.put(replication_item(state, replication, replication.from == node_id));
+    }
+    for lease in state.volume_leases.values() {
+        let is_node = |id: &String| id == node_id;
+        if lease.node_id == node_id {
+            let address = |id| {
+                state
+                    .nodes
+                    .get(id)
+                    .map(|node| node.address.clone())
+                    .unwrap_or_default()
+            };
+            items.put(LeaseItem {
+                terms: lease.terms.clone(),
+                witnesses: lease
+                    .witnesses
+                    .iter()
+                    .map(|id| (id.clone(), address(id)))
+                    .collect(),
+                is_lost: lease.is_lost,
+                is_reported: lease.is_armed,
+                ..LeaseItem::default()
+            });
+        } else if lease.witnesses.iter().any(is_node) {
+            let has_copy =
+                || !failover::complete_standbys(state, &lease.node_id, &lease.terms.volumes).is_empty();
+            items.put(LeaseItem {
+                terms: LeaseTerms {
+                    key: key_for(&lease.terms, node_id),
+                    ..lease.terms.clone()
+                },
+                is_lost: lease.is_lost,
+                is_vote_wanted: lease.is_armed && !state.may_run(&lease.node_id) && has_copy(),
+                is_reported: lease.votes.iter().any(is_node),
+                ..LeaseItem::default()
+            });
+        }
+    }
+    items
+}
+
+fn replication_item(
+    state: &ClusterState,
+    replication: &VolumeReplication,
+    is_source: bool,
+) -> ReplicationItem {
+    let other = state.nodes.get(if is_source {
+        &replication.to
+    } else {
+        &replication.from
+    });
+    let is_restored = state.volume_jobs.values().any(|job| {
+        job.kind() == VolumeJobKind::Restore && job.shares(&replication.from, &replication.volumes).is_some()
+    });
+    // The standby node may have to send the data for a restore.
+    let is_paused = is_source && (is_restored || replication.is_forbidden)
+        || failover::under_way(state, &replication.from, &replication.volumes).is_some();
+    ReplicationItem {
+        id: replication.id.clone(),
+        is_source,
+        volumes: replication.volumes.clone(),
+        peer: other.map(|node| peer(node)).unwrap_or_default(),
+        port: replication.standby.port.filter(|_| is_source),
+        every: replication.every,
+        max_pause: replication.max_pause,
+        is_paused,
+    }
+}

@@ -1,0 +1,95 @@
+//! Reads and checks the labels that steer copies of volumes and their fail-over.
+
+use skep_model::*;
+
+use crate::constraint::{self, Constraint};
+use crate::labels;
+use crate::state::ClusterState;
+use crate::volume::backups::labels::{OFF, get};
+
+/// The value is `off`, `on`, or the time between two copies.
+pub const REPLICATION: &str = "skep.volume.replication";
+/// The constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, the label sets the default.
+pub const NODES: &str = "skep.volume.replication-nodes";
+pub const ALL_NODES: &str = "all";
+/// The longest time for which a copy may freeze the task.
+pub const PAUSE: &str = "skep.volume.replication-pause";
+/// For how long the task's node must be away before its copy takes over by itself, or `never`.
+pub const FAILOVER: &str = "skep.volume.failover";
+
+pub const DEFAULT_INTERVAL: Nanos = 60 * SECOND;
+pub const DEFAULT_PAUSE: Nanos = SECOND;
+
+/// # Errors
+/// The text is no time between two copies.
+pub fn parse_interval(text: &str) -> Result<Nanos, String> {
+    labels::parse_duration(REPLICATION, text)
+        .ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
+}
+
+/// # Errors
+/// The text is no value of the label [`NODES`].
+pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
+    match text {
+        ALL_NODES => Ok(Vec::new()),
+        _ => constraint::parse_list(text),
+    }
+}
+
+/// Whether the node meets a value of the label [`NODES`]. No node meets an invalid value.
+pub fn allows(text: &str, node: &Node) -> bool {
+    parse_nodes(text).is_ok_and(|constraints| constraint::all_met(&constraints, node))
+}
+
+/// The swarm's value of the label [`NODES`].
+pub fn default_nodes(state: &ClusterState) -> &str {
+    let label = state
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.spec.labels.get(NODES));
+    label.map_or(ALL_NODES, String::as_str)
+}
+
+/// The service's own time between two copies.
+pub fn interval(spec: &ServiceSpec) -> Option<Nanos> {
+    labels::duration(&spec.labels, REPLICATION)
+}
+
+pub fn pause(spec: &ServiceSpec) -> Option<Nanos> {
+    labels::duration(&spec.labels, PAUSE)
+}
+
+pub fn failover(spec: &ServiceSpec) -> Option<Nanos> {
+    labels::duration(&spec.labels, FAILOVER)
+}
+
+/// Whether the label [`REPLICATION`] asks for copies.
+pub fn is_on(spec: &ServiceSpec) -> bool {
+    get(spec, REPLICATION) == "on" || interval(spec).is_some()
+}
+
+/// # Errors
+/// The labels contradict each other.
+pub fn check(spec: &ServiceSpec) -> Result<(), String> {
+    if failover(spec).is_some() && get(spec, REPLICATION) == OFF {
+        let text = get(spec, FAILOVER);
+        return Err(format!(
+            "label {FAILOVER}={text}: a fail-over needs a copy, and the label {REPLICATION} is off"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failover_needs_a_copy() {
+        let mut spec = ServiceSpec::default();
+        spec.labels.insert(FAILOVER.into(), "5m".into());
+        assert!(check(&spec).is_ok());
+        spec.labels.insert(REPLICATION.into(), OFF.into());
+        assert!(check(&spec).is_err());
+    }
+}

@@ -1,0 +1,159 @@
+//! The leader's role in the leases that make an automatic fail-over safe. Chooses the witnesses, and decides when a copy takes over.
+//! `agent/src/leases/core/` has the parts of the nodes.
+//!
+//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together with the node itself,
+//! they are a majority. That needs no manager. A copy takes over only after more than half of the witnesses have *voted*: each has
+//! heard nothing for the whole wait, and has stored that it will never renew this epoch again. So the lease has run out for good.
+//!
+//! Each change of the witnesses or of the wait begins a new *epoch*. Votes count only when the node has *armed* that epoch: it has
+//! stored the new terms, and no longer relies on renewals of an earlier epoch.
+
+use skep_model::*;
+
+use super::failover;
+use super::policy::{ConsistencyGroup, is_too_old};
+use crate::root::digest;
+use crate::state::ClusterState;
+
+/// The pause after an automatic fail-over that failed or was cancelled.
+const RETRY_DELAY: Nanos = 5 * 60 * SECOND;
+
+pub fn plan(
+    state: &ClusterState,
+    groups: &[ConsistencyGroup],
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> String,
+    plan: &mut PlanReplication,
+) {
+    let mut needed = Vec::new();
+    for group in groups {
+        let Some(after) = group
+            .settings
+            .as_ref()
+            .ok()
+            .and_then(|settings| settings.failover)
+        else {
+            continue;
+        };
+        let lease = group
+            .lease(state)
+            .filter(|lease| !needed.contains(&&lease.terms.id));
+        if state.is_ready(group.node_id) {
+            // Without enough nodes, the lease ends, and only a person can start a fail-over.
+            let Some(witnesses) = witnesses(state, group, lease) else {
+                continue;
+            };
+            plan.put_leases
+                .extend(next_epoch(group, lease, after, witnesses, new_id));
+        } else if let Some(lease) = lease.filter(|lease| lease.is_revoked()) {
+            let rests = |of: &VolumeMove| {
+                !of.phase().is_decided()
+                    || of.phase() == MovePhase::Failed && now - of.decided_at < RETRY_DELAY
+            };
+            let proposed = failover::propose(state, group.node_id, &group.volumes).ok();
+            let proposed = proposed.filter(|of| !loses_too_much(state, lease, of));
+            let proposed =
+                proposed.filter(|_| !failover::of_volumes(state, group.node_id, &group.volumes).any(rests));
+            plan.automatic
+                .extend(proposed.map(|of| VolumeMove { id: new_id(), ..of }));
+        }
+        needed.extend(lease.map(|lease| &lease.terms.id));
+    }
+    for lease in state
+        .volume_leases
+        .values()
+        .filter(|lease| !needed.contains(&&lease.terms.id))
+    {
+        let mut failovers = failover::of_volumes(state, &lease.node_id, &lease.terms.volumes);
+        // The witnesses stop renewing a removed lease, so its node has to hear of the removal. A lost lease stays until the node has
+        // ended the tasks.
+        let has_heard = state.is_ready(&lease.node_id) && !failovers.any(|of| of.involves(&lease.node_id));
+        if has_heard || !state.nodes.contains_key(&lease.node_id) {
+            plan.removed_leases.push(lease.terms.id.clone());
+        }
+    }
+}
+
+/// Whether the copy was too old already when the node was last heard. Only a person may give up that many writes.
+pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, of: &VolumeMove) -> bool {
+    let replication = of
+        .recovery_point
+        .as_ref()
+        .and_then(|recovery_point| state.volume_replications.get(&recovery_point.replication_id));
+    replication.is_none_or(|replication| is_too_old(replication, lease.last_contact_at))
+}
+
+/// The key for the messages between the lease's node and one witness.
+pub fn key_for(terms: &LeaseTerms, witness_id: &str) -> String {
+    digest(&format!("{}/{witness_id}", terms.key))
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+/// `None`: the present epoch is still right.
+fn next_epoch(
+    group: &ConsistencyGroup,
+    lease: Option<&VolumeLease>,
+    after: Nanos,
+    witnesses: Vec<String>,
+    new_id: &mut dyn FnMut() -> String,
+) -> Option<VolumeLease> {
+    let is_right = |lease: &VolumeLease| {
+        (&lease.terms.volumes, lease.terms.after, &lease.witnesses) == (&group.volumes, after, &witnesses)
+            && lease.votes.is_empty()
+    };
+    let (id, epoch, key) = match lease {
+        Some(lease) if is_right(lease) => return None,
+        Some(VolumeLease { terms, .. }) => (terms.id.clone(), terms.epoch + 1, terms.key.clone()),
+        None => (new_id(), 1, new_id()),
+    };
+    let volumes = group.volumes.clone();
+    Some(VolumeLease {
+        terms: LeaseTerms {
+            id,
+            epoch,
+            volumes,
+            after,
+            key,
+        },
+        node_id: group.node_id.to_string(),
+        witnesses,
+        ..VolumeLease::default()
+    })
+}
+
+/// Two or four witnesses, sorted. `None`: the swarm has fewer than three nodes.
+///
+/// Nodes that are up come first. Workers come before managers, and there are four witnesses only if two of them are workers. So the loss
+/// of all managers freezes nothing while another worker lives. Among equals, the present witnesses stay, and then comes the copy's standby node.
+fn witnesses(
+    state: &ClusterState,
+    group: &ConsistencyGroup,
+    lease: Option<&VolumeLease>,
+) -> Option<Vec<String>> {
+    let others = state
+        .nodes
+        .values()
+        .filter(|node| node.id != group.node_id && !node.address.is_empty());
+    let mut nodes: Vec<_> = others.collect();
+    let standby = group.best_standby(state).map(|replication| &replication.to);
+    nodes.sort_by_key(|node| {
+        let is_new = !lease.is_some_and(|lease| lease.witnesses.contains(&node.id));
+        (
+            !state.may_run(&node.id),
+            node.raft_id != 0,
+            is_new,
+            Some(&node.id) != standby,
+        )
+    });
+    let up = || nodes.iter().filter(|node| state.may_run(&node.id));
+    let count = if up().count() >= 4 && up().filter(|node| node.raft_id == 0).count() >= 2 {
+        4
+    } else {
+        2
+    };
+    let mut chosen: Vec<String> = nodes.get(..count)?.iter().map(|node| node.id.clone()).collect();
+    chosen.sort();
+    Some(chosen)
+}

@@ -1,0 +1,186 @@
+//! Decides which node holds each copy, when a copy gets another standby node, and when a copy is removed.
+//!
+//! A copy is removed at once only if a user has switched it off, or if a better copy of the same volumes is complete. No copy is
+//! removed while its source is away, because it may be all that is left of the data.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::lease;
+use super::policy::{self, ConsistencyGroup, Settings};
+use crate::state::ClusterState;
+
+/// A copy that no task needs stays for this long. The stack may be deployed again, or its removal may have been a mistake.
+const RETENTION: Nanos = 24 * 3600 * SECOND;
+/// A standby node that is away or fails gets a substitute when its copy is older than this, and older than three intervals.
+const STUCK: Nanos = 10 * 60 * SECOND;
+
+/// The most first copies of one group that wait on nodes where they have failed.
+const MAX_ATTEMPTS: usize = 8;
+
+/// What the leader should propose now. `new_id` makes object ids, which are random.
+pub fn plan(
+    state: &ClusterState,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> String,
+) -> Option<PlanReplication> {
+    let (groups, mut plan) = (policy::all(state), PlanReplication::default());
+    let mut needed = BTreeSet::new();
+    for group in &groups {
+        if let Ok(settings) = group.settings {
+            needed.extend(
+                group
+                    .replications(state)
+                    .into_iter()
+                    .map(|replication| &replication.id),
+            );
+            keep_up(state, group, settings, now, new_id, &mut plan);
+        }
+    }
+    for replication in state.volume_replications.values() {
+        if !state.nodes.contains_key(&replication.to) {
+            plan.removed.push(replication.id.clone());
+        } else if !needed.contains(&replication.id) {
+            retire(state, replication, &groups, now, &mut plan);
+        }
+    }
+    lease::plan(state, &groups, now, new_id, &mut plan);
+    (plan != PlanReplication::default()).then_some(plan)
+}
+
+fn keep_up(
+    state: &ClusterState,
+    group: &ConsistencyGroup,
+    settings: Settings,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> String,
+    plan: &mut PlanReplication,
+) {
+    let replications = group.replications(state);
+    let wanted = |id: String, to: &str| VolumeReplication {
+        id,
+        volumes: group.volumes.clone(),
+        from: group.node_id.to_string(),
+        to: to.to_string(),
+        every: settings.every,
+        max_pause: settings.max_pause,
+        ..VolumeReplication::default()
+    };
+    for replication in &replications {
+        if (replication.every, replication.max_pause, replication.expires_at)
+            != (settings.every, settings.max_pause, 0)
+        {
+            plan.put.push(wanted(replication.id.clone(), &replication.to));
+        }
+    }
+    if !state.is_ready(group.node_id) {
+        return;
+    }
+    let working = || {
+        replications
+            .iter()
+            .filter(|replication| !is_stuck(state, replication, now))
+    };
+    // The oldest copy has the longest history. But a standby node that has just come back must first catch up.
+    let newest = replications
+        .iter()
+        .map(|replication| replication.standby.at)
+        .max()
+        .unwrap_or(0);
+    let is_current = |replication: &VolumeReplication| {
+        replication.is_complete() && newest.saturating_sub(replication.standby.at) <= 3 * replication.every
+    };
+    if let Some(best) = working()
+        .filter(|replication| is_current(replication))
+        .min_by_key(|replication| replication.created_at)
+    {
+        plan.removed.extend(
+            replications
+                .iter()
+                .filter(|replication| replication.id != best.id)
+                .map(|replication| replication.id.clone()),
+        );
+    } else if working().next().is_none() {
+        let failed = replications
+            .iter()
+            .filter(|replication| !replication.is_complete());
+        let oldest = failed
+            .clone()
+            .min_by_key(|replication| replication.created_at)
+            .filter(|_| failed.count() >= MAX_ATTEMPTS);
+        plan.removed
+            .extend(oldest.map(|replication| replication.id.clone()));
+        let standby = standby_node_for(state, group, &replications, &plan.put);
+        plan.put.extend(standby.map(|node| wanted(new_id(), &node.id)));
+    }
+}
+
+fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestamp) -> bool {
+    let is_old = now.saturating_sub(replication.standby.at.max(replication.created_at))
+        > STUCK.max(3 * replication.every);
+    let fails = !state.is_ready(&replication.to) || !replication.standby.error.is_empty();
+    is_old && fails || !state.nodes.contains_key(&replication.to)
+}
+
+/// The node with the fewest copies among those that could run the tasks. If none could, any allowed node still keeps the data safe.
+fn standby_node_for<'a>(
+    state: &'a ClusterState,
+    group: &ConsistencyGroup,
+    taken: &[&VolumeReplication],
+    planned: &[VolumeReplication],
+) -> Option<&'a Node> {
+    let is_free =
+        |node: &&Node| node.id != group.node_id && taken.iter().all(|replication| replication.to != node.id);
+    let mut nodes: Vec<&Node> = state.ready_nodes().map(|node| &**node).filter(is_free).collect();
+    nodes.retain(|node| group.allows(state, node));
+    nodes.sort_by_cached_key(|node| {
+        let replications = state
+            .volume_replications
+            .values()
+            .map(|replication| &**replication)
+            .chain(planned);
+        let is_backing_off = node.spec.availability() != Availability::Active;
+        (
+            is_backing_off,
+            replications
+                .filter(|replication| replication.to == node.id)
+                .count(),
+        )
+    });
+    let fitting = nodes
+        .iter()
+        .find(|node| group.linked.unschedulable_reason(node, &[]).is_none());
+    fitting.or(nodes.first()).copied()
+}
+
+fn retire(
+    state: &ClusterState,
+    replication: &VolumeReplication,
+    groups: &[ConsistencyGroup],
+    now: Timestamp,
+    plan: &mut PlanReplication,
+) {
+    let is_off = |volume: &String| {
+        let mut own = groups
+            .iter()
+            .filter(|group| group.node_id == replication.from && group.volumes.contains(volume));
+        own.any(|group| group.settings.as_ref().is_err_and(|left_out| left_out.is_off))
+    };
+    let has_expired = replication.expires_at != 0 && replication.expires_at <= now;
+    let is_away = state.nodes.contains_key(&replication.from) && !state.is_ready(&replication.from);
+    let mut own = groups
+        .iter()
+        .filter(|group| replication.covers(group.node_id, &group.volumes));
+    let is_forbidden = replication.is_forbidden || own.any(|group| group.forbids(state, replication));
+    if !replication.is_complete() || !is_away && (has_expired || replication.volumes.iter().all(is_off)) {
+        plan.removed.push(replication.id.clone());
+    } else if replication.expires_at == 0 || is_forbidden != replication.is_forbidden {
+        plan.put.push(VolumeReplication {
+            expires_at: now + RETENTION,
+            is_forbidden,
+            recovery_points: Vec::new(),
+            ..replication.clone()
+        });
+    }
+}

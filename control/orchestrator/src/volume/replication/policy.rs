@@ -1,0 +1,213 @@
+//! Decides which volumes have copies, how often, and why a volume is left out. Volumes that move together are copied together.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::labels;
+use crate::placement::AFFINITY_LABEL;
+use crate::state::ClusterState;
+use crate::volume::backups::labels::{OFF, get, is_cluster};
+use crate::volume::local;
+use crate::volume::moves::{Group, Users};
+
+/// Volumes on one node that tasks link.
+pub struct ConsistencyGroup<'a> {
+    pub node_id: &'a str,
+    /// Sorted.
+    pub volumes: Vec<String>,
+    pub linked: Group<'a>,
+    pub settings: Result<Settings, LeftOut>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub every: Nanos,
+    pub max_pause: Nanos,
+    /// The wait before an automatic fail-over.
+    pub failover: Option<Nanos>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeftOut {
+    pub reason: String,
+    /// A label switches the copies off. Other reasons may pass, or come from the removal of the service that asked for copies.
+    pub is_off: bool,
+}
+
+/// The consistency groups of all nodes. Empty if nobody has asked for any copy, and none is left.
+pub fn all(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
+    let wants_replication = |spec: &ServiceSpec| labels::is_on(spec) || labels::failover(spec).is_some();
+    let is_requested = state.replication_interval != 0
+        || state
+            .services
+            .values()
+            .any(|service| wants_replication(&service.spec));
+    if !is_requested && state.volume_replications.is_empty() {
+        return Vec::new();
+    }
+    let tasks = state
+        .tasks
+        .values()
+        .filter(|task| !task.spec.container.mounts.is_empty());
+    let tasks = tasks.filter(|task| !local::of_task(state, task).is_empty());
+    let nodes: BTreeSet<&String> = tasks.map(|task| local::node_with_data(task)).collect();
+    let nodes = nodes.into_iter().filter(|id| state.nodes.contains_key(*id));
+    nodes.flat_map(|id| on(state, id)).collect()
+}
+
+/// The consistency groups of one node.
+pub fn on<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
+    let (users, mut groups) = (Users::on(state, node_id), Vec::<ConsistencyGroup>::new());
+    for volume in users.volumes().into_iter().map(str::to_string) {
+        if !groups.iter().any(|group| group.volumes.contains(&volume)) {
+            let linked = users.group(&[volume]);
+            groups.push(ConsistencyGroup {
+                node_id,
+                volumes: linked.volumes.iter().cloned().collect(),
+                settings: settings(state, node_id, &linked),
+                linked,
+            });
+        }
+    }
+    groups
+}
+
+impl ConsistencyGroup<'_> {
+    /// Whether all services of the group let this node store their data.
+    pub fn allows(&self, state: &ClusterState, node: &Node) -> bool {
+        self.linked.tasks().iter().all(|task| {
+            let service = state.services.get(&task.service_id);
+            let own = service
+                .map_or(&task.service.labels, |service| &service.spec.labels)
+                .get(labels::NODES);
+            labels::allows(own.map_or(labels::default_nodes(state), String::as_str), node)
+        })
+    }
+
+    /// Whether the copy is on a node that the group does not allow.
+    pub fn forbids(&self, state: &ClusterState, replication: &VolumeReplication) -> bool {
+        state
+            .nodes
+            .get(&replication.to)
+            .is_some_and(|node| !self.allows(state, node))
+    }
+
+    /// The copies that have exactly these volumes, on allowed nodes.
+    pub fn replications<'s>(&self, state: &'s ClusterState) -> Vec<&'s VolumeReplication> {
+        let all = state
+            .volume_replications
+            .values()
+            .map(|replication| &**replication);
+        all.filter(|replication| replication.from == self.node_id && replication.volumes == self.volumes)
+            .filter(|replication| !self.forbids(state, replication))
+            .collect()
+    }
+
+    /// The copy with the newest recovery point.
+    pub fn best_standby<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeReplication> {
+        self.replications(state)
+            .into_iter()
+            .max_by_key(|replication| (replication.standby.at, replication.created_at))
+    }
+
+    /// For users, if the group has no copy.
+    pub fn why_no_standby(&self) -> String {
+        let left_out = self.settings.as_ref().err();
+        left_out
+            .map_or("no other node has taken a copy yet", |left_out| &left_out.reason)
+            .to_string()
+    }
+
+    /// The lease that is not lost.
+    pub fn lease<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeLease> {
+        let mut all = state.volume_leases.values().map(|lease| &**lease);
+        all.find(|lease| !lease.is_lost && lease.covers(self.node_id, &self.volumes))
+    }
+}
+
+fn settings(state: &ClusterState, node_id: &str, linked: &Group) -> Result<Settings, LeftOut> {
+    let tasks = linked.tasks().iter().filter(|task| !task.id.is_empty());
+    let users: Vec<(&Service, &Task)> = tasks
+        .filter_map(|task| Some((&**state.services.get(&task.service_id)?, &**task)))
+        .collect();
+    let specs = || users.iter().map(|(service, _)| &service.spec);
+    let failover = specs().filter_map(labels::failover).max();
+    if let Some(spec) = specs().find(|spec| get(spec, labels::REPLICATION) == OFF) {
+        let reason = format!("service {} has the label {}=off", spec.name, labels::REPLICATION);
+        return Err(LeftOut { reason, is_off: true });
+    }
+    let is_requested = state.replication_interval != 0 || failover.is_some() || specs().any(labels::is_on);
+    let reason = match is_requested {
+        true => failed_precondition(state, node_id, linked, &users),
+        false => Some("copies are off ('skep volume replication')".to_string()),
+    };
+    if let Some(reason) = reason {
+        return Err(LeftOut {
+            reason,
+            is_off: false,
+        });
+    }
+    let of_swarm = Some(state.replication_interval).filter(|every| *every != 0);
+    Ok(Settings {
+        every: specs()
+            .filter_map(labels::interval)
+            .min()
+            .or(of_swarm)
+            .unwrap_or(labels::DEFAULT_INTERVAL),
+        max_pause: specs()
+            .filter_map(labels::pause)
+            .max()
+            .unwrap_or(labels::DEFAULT_PAUSE),
+        failover,
+    })
+}
+
+fn failed_precondition(
+    state: &ClusterState,
+    node_id: &str,
+    linked: &Group,
+    users: &[(&Service, &Task)],
+) -> Option<String> {
+    let writes = |task: &Task| !local::written_by(state, task).is_empty();
+    let of_user = |(service, task): &(&Service, &Task)| {
+        let name = &service.spec.name;
+        if is_cluster(&service.spec) && !labels::is_on(&service.spec) {
+            Some(format!(
+                "service {name} is a cluster that copies its own data, and an old copy could break it"
+            ))
+        } else if task.is_data_elsewhere {
+            Some("its data is not on the node".to_string())
+        } else {
+            let roams = writes(task) && !local::is_tied(state, service, task);
+            roams.then(|| {
+                format!("service {name} does not stay with its data: give it the label {AFFINITY_LABEL}=true")
+            })
+        }
+    };
+    let has_run = users
+        .iter()
+        .any(|(_, task)| writes(task) && local::node_with_data(task) == node_id);
+    let unused = || (!has_run).then(|| "no task has written to it".to_string());
+    linked
+        .failed_precondition()
+        .or_else(|| users.iter().find_map(of_user))
+        .or_else(unused)
+}
+
+/// Whether the copy's recovery point is more than three intervals and two minutes before `now`.
+pub fn is_too_old(replication: &VolumeReplication, now: Timestamp) -> bool {
+    now.saturating_sub(replication.standby.at) > 3 * replication.every + 120 * SECOND
+}
+
+/// Why the copy does not advance, if one of its nodes has said so.
+pub fn trouble(state: &ClusterState, replication: &VolumeReplication) -> Option<String> {
+    let standby = state.name_of_node(&replication.to);
+    if !state.may_run(&replication.to) {
+        Some(format!("{standby} is down"))
+    } else if !replication.standby.error.is_empty() {
+        Some(format!("{standby}: {}", replication.standby.error))
+    } else {
+        Some(replication.source.error.clone()).filter(|error| !error.is_empty())
+    }
+}

@@ -1,0 +1,163 @@
+//! Reads the settings for ordering certificates: `skep.gateway.acme`, `skep.gateway.email` and `skep.gateway.acme-ca`. Also lists the
+//! reasons that prevent ordering, such as "port 443 is not published".
+//!
+//! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each certificate makes its names
+//! public.
+
+use bytes::Bytes;
+use skep_model::{Protocol, PublishMode, Service};
+use skep_orchestrator::state::ClusterState;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Let's Encrypt's server for tests. Browsers do not trust its certificates.
+const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
+
+/// An ACME server, and how this swarm speaks to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// The address of the server's directory.
+    pub url: String,
+    /// The contact address for the account. If empty, the server gets none.
+    pub email: String,
+    /// The roots for checking the server's own HTTPS certificate, in PEM. `None`: the host's roots are used.
+    pub roots: Option<Bytes>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Policy {
+    Order(Server),
+    /// The user has not asked for certificates.
+    Off,
+    /// Certificates cannot be ordered. The text says why, for users.
+    Hindered(String),
+}
+
+/// Whether certificates of this server are for tests only.
+pub fn is_staging(url: &str) -> bool {
+    url == STAGING
+}
+
+pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
+    let labels = &gateway.spec.labels;
+    let setting = |name: &str| labels.get(name).map_or("", |value| value.trim());
+    let url = match setting("skep.gateway.acme") {
+        "" | "off" | "false" => return Policy::Off,
+        "on" | "true" => LETS_ENCRYPT,
+        "staging" => STAGING,
+        url if url.starts_with("https://") => url,
+        other => {
+            let text = format!(
+                "the setting skep.gateway.acme is {other}: it must be on, staging, off, or an address that begins with https://"
+            );
+            return Policy::Hindered(text);
+        }
+    };
+    // An ACME server connects only to these ports (RFC 8555, 8.3; RFC 8737, 3).
+    if let Some(port) = [80, 443].into_iter().find(|port| !is_published(gateway, *port)) {
+        return Policy::Hindered(format!(
+            "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"
+        ));
+    }
+    let roots = match setting("skep.gateway.acme-ca") {
+        "" => None,
+        name => match state.configs.values().find(|config| config.spec.name == name) {
+            Some(config) => Some(config.spec.data.clone()),
+            None => {
+                let text =
+                    format!("the setting skep.gateway.acme-ca names the config {name}, which does not exist");
+                return Policy::Hindered(text);
+            }
+        },
+    };
+    Policy::Order(Server {
+        url: url.to_string(),
+        email: setting("skep.gateway.email").to_string(),
+        roots,
+    })
+}
+
+fn is_published(gateway: &Service, port: u32) -> bool {
+    gateway.ports.iter().any(|published| {
+        published.published_port == port
+            && published.protocol() == Protocol::Tcp
+            && published.publish_mode() == PublishMode::Ingress
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::{Payload, PayloadSpec, PortConfig};
+
+    use super::*;
+
+    fn gateway(settings: &[(&str, &str)], ports: &[u32]) -> Service {
+        let mut gateway = Service::default();
+        let labels = settings
+            .iter()
+            .map(|(name, value)| (format!("skep.gateway.{name}"), value.to_string()));
+        gateway.spec.labels = labels.collect();
+        gateway.ports = ports
+            .iter()
+            .map(|port| PortConfig {
+                published_port: *port,
+                ..PortConfig::default()
+            })
+            .collect();
+        gateway
+    }
+
+    #[test]
+    fn nothing_is_ordered_unless_somebody_asked_for_it() {
+        let state = ClusterState::default();
+        let of = |settings: &[(&str, &str)], ports: &[u32]| policy(&state, &gateway(settings, ports));
+        assert_eq!(of(&[], &[80, 443]), Policy::Off);
+        assert_eq!(of(&[("email", "ops@example.com")], &[80, 443]), Policy::Off);
+        let server = |url: &str, email: &str| {
+            Policy::Order(Server {
+                url: url.into(),
+                email: email.into(),
+                roots: None,
+            })
+        };
+        assert_eq!(of(&[("acme", "on")], &[443, 80]), server(LETS_ENCRYPT, ""));
+        assert_eq!(
+            of(&[("acme", "staging"), ("email", "ops@example.com")], &[443, 80]),
+            server(STAGING, "ops@example.com")
+        );
+        let own = "https://ca.example.com/acme/directory";
+        assert_eq!(of(&[("acme", own)], &[443, 80]), server(own, ""));
+    }
+
+    #[test]
+    fn what_is_in_the_way_is_said() {
+        let mut state = ClusterState::default();
+        let reason = |state: &ClusterState, settings: &[(&str, &str)], ports: &[u32]| match policy(
+            state,
+            &gateway(settings, ports),
+        ) {
+            Policy::Hindered(reason) => reason,
+            other => panic!("{other:?}"),
+        };
+        assert!(reason(&state, &[("acme", "yes")], &[80, 443]).contains("is yes"));
+        assert!(reason(&state, &[("acme", "http://ca.example.com")], &[80, 443]).contains("https://"));
+        assert!(reason(&state, &[("acme", "on")], &[8080, 443]).contains("port 80 "));
+        assert!(reason(&state, &[("acme", "on")], &[80, 8443]).contains("port 443 "));
+        let with_roots = [("acme", "on"), ("acme-ca", "roots")];
+        assert!(reason(&state, &with_roots, &[80, 443]).contains("config roots"));
+        let config = Payload {
+            spec: PayloadSpec {
+                name: "roots".into(),
+                data: Bytes::from_static(b"PEM"),
+                ..PayloadSpec::default()
+            },
+            ..Payload::default()
+        };
+        state.configs.insert("c1".into(), Arc::new(config));
+        let Policy::Order(server) = policy(&state, &gateway(&with_roots, &[80, 443])) else {
+            panic!("not ordered")
+        };
+        assert_eq!(server.roots.as_deref(), Some(&b"PEM"[..]));
+    }
+}

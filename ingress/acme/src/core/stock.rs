@@ -1,0 +1,170 @@
+//! The swarm stores certificates and related data as secrets and configs. This file reads them by their labels:
+//!
+//! | label | on | meaning |
+//! |---|---|---|
+//! | `skep.gateway.certificate` | secret | a certificate with its key; the value is its title |
+//! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value is its names |
+//! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
+//! | `skep.gateway.challenge` | config | the answer for an ACME server; the value is the domain |
+//! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
+//! | `skep.gateway.acme` | all of them | Skep created the object and will remove it; the value is the server, or `imported` |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_model::{Payload, PayloadSpec};
+use skep_orchestrator::gateway::{CERTIFICATE, CHALLENGE, ORDER};
+use skep_orchestrator::state::ClusterState;
+
+use super::certificate::{Certificate, Unfit, read};
+use super::names::{Names, covers, from_title, wildcard};
+use super::progress::Progress;
+
+pub const ACME: &str = "skep.gateway.acme";
+pub const PROGRESS: &str = "skep.gateway.progress";
+/// Value of [`ACME`] for a certificate that came from another program's account.
+pub const IMPORTED: &str = "imported";
+
+#[derive(Clone, Debug, Default)]
+pub struct Stock {
+    pub certificates: Vec<Stored>,
+    pub orders: Vec<Order>,
+    pub answers: Vec<Answer>,
+}
+
+impl Stock {
+    /// The readable certificates, except those whose names another certificate covers for longer.
+    pub fn newest(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
+        let by_name = self.by_name();
+        self.readable().filter(move |(_, old)| {
+            let first = old.names.first().map_or("", String::as_str);
+            let mut longer = by_name
+                .covering(first)
+                .filter(|(_, one)| one.not_after > old.not_after);
+            !longer.any(|(_, one)| old.names.iter().all(|name| covers(&one.names, name)))
+        })
+    }
+
+    pub fn by_name(&self) -> ByName<'_> {
+        let mut all: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for (stored, certificate) in self.readable() {
+            for name in &certificate.names {
+                all.entry(name).or_default().push((stored, certificate));
+            }
+        }
+        ByName(all)
+    }
+
+    fn readable(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
+        let stored = self.certificates.iter();
+        stored.filter_map(|stored| Some((stored, stored.read.as_deref().ok()?)))
+    }
+}
+
+/// The readable certificates, by each of their names. A wildcard counts as a name.
+#[derive(Debug)]
+pub struct ByName<'a>(BTreeMap<&'a str, Vec<(&'a Stored, &'a Certificate)>>);
+
+impl<'a> ByName<'a> {
+    /// Certificates that cover a name, whether valid or not.
+    pub fn covering(&self, name: &str) -> impl Iterator<Item = (&'a Stored, &'a Certificate)> + use<'a> {
+        let exact = self.0.get(name).cloned().unwrap_or_default();
+        let wildcard = wildcard(name).filter(|wildcard| wildcard != name);
+        let wildcard = wildcard.and_then(|wildcard| self.0.get(wildcard.as_str()).cloned());
+        exact.into_iter().chain(wildcard.unwrap_or_default())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Stored {
+    /// The secret's id.
+    pub id: String,
+    /// The secret's name.
+    pub name: String,
+    pub title: String,
+    /// Raft index of the last change.
+    pub version: u64,
+    /// Unix seconds.
+    pub created_at: i64,
+    /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate, which Skep never renews or
+    /// removes.
+    pub acme: Option<String>,
+    pub read: Result<Arc<Certificate>, Unfit>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Order {
+    /// The secret's id.
+    pub id: String,
+    /// Raft index of the last change.
+    pub version: u64,
+    /// The order's secret, whose data is the certificate's key in PEM.
+    pub spec: PayloadSpec,
+    pub names: Names,
+    pub progress: Progress,
+}
+
+/// The stored answer to a challenge of an ACME server.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The config's id.
+    pub id: String,
+    /// Raft index of the last change.
+    pub version: u64,
+    pub domain: String,
+    pub authorization: String,
+}
+
+/// Certificates that were already parsed, by the id of their secret. A secret's data never changes.
+pub type Known = BTreeMap<String, Result<Arc<Certificate>, Unfit>>;
+
+pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
+    let mut stock = Stock::default();
+    known.retain(|id, _| state.secrets.contains_key(id));
+    for secret in state.secrets.values() {
+        let labels = &secret.spec.labels;
+        if let Some(title) = labels.get(CERTIFICATE) {
+            let read = known
+                .entry(secret.id.clone())
+                .or_insert_with(|| read(&secret.spec.data).map(Arc::new));
+            stock.certificates.push(stored(secret, title, read.clone()));
+        } else if let Some(title) = labels.get(ORDER) {
+            let progress = labels.get(PROGRESS).map(String::as_str).unwrap_or_default();
+            stock.orders.push(Order {
+                id: secret.id.clone(),
+                version: secret.meta.version,
+                spec: secret.spec.clone(),
+                names: from_title(title),
+                progress: serde_json::from_str(progress).unwrap_or_default(),
+            });
+        }
+    }
+    // Only configs that Skep made count. Users look after their own configs.
+    let configs = state
+        .configs
+        .values()
+        .filter(|config| config.spec.labels.contains_key(ACME));
+    for config in configs {
+        if let Some(domain) = config.spec.labels.get(CHALLENGE) {
+            stock.answers.push(Answer {
+                id: config.id.clone(),
+                version: config.meta.version,
+                domain: domain.clone(),
+                authorization: String::from_utf8_lossy(&config.spec.data).into_owned(),
+            });
+        }
+    }
+    stock
+}
+
+fn stored(secret: &Payload, title: &str, read: Result<Arc<Certificate>, Unfit>) -> Stored {
+    Stored {
+        id: secret.id.clone(),
+        name: secret.spec.name.clone(),
+        title: title.to_string(),
+        version: secret.meta.version,
+        created_at: secret.meta.created_at.div_euclid(1_000_000_000),
+        acme: secret.spec.labels.get(ACME).cloned(),
+        read,
+    }
+}

@@ -1,0 +1,272 @@
+//! Groups the host names that need certificates into sets. One certificate is ordered for each set. The names in a gateway router's
+//! `tls.domains` form one set. Without `tls.domains`, each name in the router's rule forms its own set.
+//!
+//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So another stack's failing names
+//! cannot make the order for that name fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_gateway::core::table::Table;
+use skep_gateway::feed::{Exposed, Feed, Host, Hosts};
+use skep_model::HostItem;
+use skep_orchestrator::gateway::routes;
+use skep_orchestrator::state::ClusterState;
+
+use super::names::Names;
+
+/// The most names that Let's Encrypt allows in one certificate.
+const MOST: usize = 100;
+
+/// The names of one certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wish {
+    pub names: Names,
+    /// The stacks that want the certificate. A service without a stack counts as a stack. Only a wish with a single name can have several
+    /// owners.
+    pub owners: BTreeSet<String>,
+}
+
+/// The names that one stack wants certificates for.
+#[derive(Debug, Default)]
+struct Asked {
+    sets: Vec<Names>,
+    /// The names that a router of the stack may match.
+    routed: Names,
+}
+
+/// The swarm's routers, without their tasks, on which no name depends. `None`: the gateway is off.
+pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
+    let items = routes(state);
+    let gateway = items.gateways.into_values().next()?;
+    let services = items.exposed.into_values().map(|service| Exposed {
+        id: service.service_id,
+        name: service.name,
+        stack: service.stack,
+        labels: service.labels,
+        hosts: hosts(service.hosts),
+        bound_middlewares: service.bound_middlewares,
+        bound_load_balancers: service.bound_load_balancers,
+        ..Exposed::default()
+    });
+    let feed = Feed {
+        settings: gateway.labels,
+        hosts: hosts(gateway.hosts),
+        services: services.collect(),
+        ..Feed::default()
+    };
+    Some(Table::new(&feed, former))
+}
+
+fn hosts(items: BTreeMap<String, HostItem>) -> Hosts {
+    let host = |item: HostItem| Host {
+        meant: item.meant,
+        obstacle: item.obstacle,
+        addresses: Vec::new(),
+    };
+    items.into_iter().map(|(name, item)| (name, host(item))).collect()
+}
+
+/// The certificates that the routers want. No name is in two wishes.
+pub fn wanted(table: &Table) -> Vec<Wish> {
+    let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
+    for wanted in table.hosts_with_tls() {
+        let owner = if wanted.stack.is_empty() {
+            wanted.service
+        } else {
+            wanted.stack
+        };
+        let asked = stacks.entry(owner).or_default();
+        asked.routed.extend(wanted.routed);
+        if wanted.is_one {
+            asked.sets.push(wanted.names.into_iter().collect());
+        } else {
+            asked
+                .sets
+                .extend(wanted.names.into_iter().map(|name| Names::from([name])));
+        }
+    }
+    wishes(&stacks)
+}
+
+/// A name that belongs to several stacks gets a certificate of its own.
+fn wishes(stacks: &BTreeMap<String, Asked>) -> Vec<Wish> {
+    let owners = owners(stacks);
+    let mut wishes = Vec::new();
+    for (stack, asked) in stacks {
+        let is_own = |name: &&String| {
+            let owners = owners.get(name.as_str());
+            owners.is_some_and(|owners| owners.len() == 1 && owners.contains(stack))
+        };
+        let own = asked
+            .sets
+            .iter()
+            .map(|set| set.iter().filter(is_own).cloned().collect());
+        wishes.extend(sets(own.collect()).into_iter().map(|names| Wish {
+            names,
+            owners: BTreeSet::from([stack.clone()]),
+        }));
+    }
+    let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
+    wishes.extend(shared.map(|(name, owners)| Wish {
+        names: Names::from([name.to_string()]),
+        owners,
+    }));
+    wishes
+}
+
+/// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all stacks that ask own it.
+fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> {
+    let routed: BTreeSet<&String> = stacks.values().flat_map(|asked| &asked.routed).collect();
+    let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (stack, asked) in stacks {
+        let names = asked.sets.iter().flatten();
+        for name in names.filter(|name| asked.routed.contains(*name) || !routed.contains(name)) {
+            owners.entry(name).or_default().insert(stack.clone());
+        }
+    }
+    owners
+}
+
+/// Removes overlaps between the sets, because two routers may want the same name.
+fn sets(mut asked: Vec<Names>) -> Vec<Names> {
+    asked.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
+    let mut taken = Names::new();
+    let mut sets = Vec::new();
+    for names in asked {
+        let left: Vec<String> = names
+            .into_iter()
+            .filter(|name| taken.insert(name.clone()))
+            .collect();
+        sets.extend(
+            left.chunks(MOST)
+                .map(|names| names.iter().cloned().collect::<Names>()),
+        );
+    }
+    sets
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+    use skep_model::{Labels, Service};
+    use skep_orchestrator::gateway::IMAGE;
+
+    use super::*;
+    use crate::core::names::title;
+
+    fn service(state: &mut ClusterState, name: &str, image: &str, labels: &[(&str, &str)]) {
+        let mut service = Service {
+            id: name.to_string(),
+            ..Service::default()
+        };
+        service.spec.name = name.to_string();
+        service.spec.task.container.image = image.to_string();
+        service.spec.labels = Labels::from_iter(
+            labels
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string())),
+        );
+        state.services.insert(service.id.clone(), Arc::new(service));
+    }
+
+    fn titles(state: &ClusterState) -> Vec<String> {
+        let wishes = wanted(&table(state, None).unwrap());
+        wishes.iter().map(|wish| title(&wish.names)).collect()
+    }
+
+    #[test]
+    fn a_name_belongs_to_the_service_that_has_a_route_for_it() {
+        let with = |router: &str, rule: &str| {
+            let mut state = ClusterState::default();
+            service(&mut state, "gate", IMAGE, &[]);
+            let shop = [
+                ("skep.http.routers.shop.rule", "Host(`shop.x`) || Host(`www.x`)"),
+                ("skep.http.routers.shop.tls.domains[0].sans", "shop.x,www.x"),
+            ];
+            service(&mut state, "shop", "shop", &shop);
+            let label = |field: &str| format!("skep.http.routers.{router}.{field}");
+            let (key, sans) = (label("rule"), label("tls.domains[0].sans"));
+            service(
+                &mut state,
+                "other",
+                "other",
+                &[(&key, rule), (&sans, "shop.x,bad.x,worse.x")],
+            );
+            titles(&state)
+        };
+        assert_eq!(with("other", "Host(`bad.x`)"), ["bad.x,worse.x", "shop.x,www.x"]);
+        assert_eq!(with("shop", "Host(`bad.x`)"), ["bad.x,worse.x", "shop.x,www.x"]);
+        assert_eq!(
+            with("other", "Host(`shop.x`)"),
+            ["bad.x,worse.x", "www.x", "shop.x"]
+        );
+    }
+
+    #[test]
+    fn routers_on_https_want_certificates() {
+        let mut state = ClusterState::default();
+        let shop = [
+            ("traefik.enable", "true"),
+            (
+                "traefik.http.routers.shop.rule",
+                "Host(`shop.example.com`) || Host(`www.example.com`)",
+            ),
+            ("traefik.http.routers.shop.tls", "true"),
+        ];
+        service(&mut state, "shop", "shop", &shop);
+        assert!(table(&state, None).is_none(), "the gateway is off");
+        service(&mut state, "gate", IMAGE, &[]);
+        let blog = [
+            ("traefik.enable", "true"),
+            ("traefik.http.routers.blog.rule", "HostRegexp(`.+`)"),
+            ("traefik.http.routers.blog.tls.certresolver", "le"),
+            ("traefik.http.routers.blog.tls.domains[0].main", "example.org"),
+            (
+                "traefik.http.routers.blog.tls.domains[0].sans",
+                "blog.example.org,*.example.org",
+            ),
+        ];
+        service(&mut state, "blog", "blog", &blog);
+        let plain = [
+            ("traefik.enable", "true"),
+            ("traefik.http.routers.plain.rule", "Host(`plain.example.com`)"),
+        ];
+        service(&mut state, "plain", "plain", &plain);
+        let hidden = [
+            ("traefik.http.routers.hidden.rule", "Host(`hidden.example.com`)"),
+            ("traefik.http.routers.hidden.tls", "true"),
+        ];
+        service(&mut state, "hidden", "hidden", &hidden);
+        let wanted = titles(&state);
+        // A wildcard cannot be ordered without access to DNS.
+        assert_eq!(
+            wanted,
+            [
+                "blog.example.org,example.org",
+                "shop.example.com",
+                "www.example.com"
+            ]
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn each_name_is_in_one_set(
+            routers in prop::collection::vec(("[x-z]", any::<bool>(), prop::collection::btree_set("[a-f]", 0..5)), 0..8),
+        ) {
+            let all: Names = routers.iter().flat_map(|(_, _, names)| names).cloned().collect();
+            let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
+            for (stack, is_routed, names) in routers {
+                let asked = stacks.entry(stack).or_default();
+                asked.routed.extend(names.iter().filter(|_| is_routed).cloned());
+                asked.sets.push(names);
+            }
+            let sets: Vec<Names> = wishes(&stacks).into_iter().map(|wish| wish.names).collect();
+            prop_assert!(sets.iter().all(|set| !set.is_empty()));
+            prop_assert_eq!(sets.iter().map(Names::len).sum::<usize>(), all.len());
+            prop_assert_eq!(sets.into_iter().flatten().collect::<Names>(), all);
+        }
+    }
+}

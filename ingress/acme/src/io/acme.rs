@@ -1,0 +1,360 @@
+//! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges (http-01 and tls-alpn-01) and
+//! renewal times (RFC 9773). Errors quote the server's message. Each call is one step of an order, and `core/stand.rs` chooses the
+//! next step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use instant_acme::{
+    Account, AccountCredentials, AuthorizationStatus, CertificateIdentifier, Challenge, ChallengeType,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
+};
+use skep_host::io::http_client::WebError;
+use skep_manager::Clock;
+
+use super::http::Http;
+use crate::core::names::Names;
+use crate::core::settings::Server;
+use crate::core::stand::{Proof, Refusal, Stand};
+
+#[derive(Debug, thiserror::Error)]
+pub enum AcmeError {
+    #[error("{text}")]
+    Refused {
+        /// Last word of the problem's type, such as `rateLimited` (RFC 8555, 6.7).
+        kind: String,
+        text: String,
+        /// Unix seconds.
+        retry_at: Option<i64>,
+    },
+    /// The server said nothing that can be used.
+    #[error("{operation} at {server}")]
+    Failed {
+        operation: &'static str,
+        server: String,
+        source: instant_acme::Error,
+    },
+    #[error(transparent)]
+    Http(#[from] WebError),
+    #[error("read the stored account with the ACME server")]
+    Account(#[source] serde_json::Error),
+}
+
+impl AcmeError {
+    fn is(&self, wanted: &[&str]) -> bool {
+        matches!(self, AcmeError::Refused { kind, .. } if wanted.contains(&kind.as_str()))
+    }
+
+    /// The server has no such account (any more).
+    pub fn is_no_account(&self) -> bool {
+        self.is(&["accountDoesNotExist"])
+    }
+
+    /// Whether the error concerns the server or the account, so that any other order would fail too. Rate limits and internal errors do
+    /// not count, because a single name can cause them.
+    pub fn is_general(&self) -> bool {
+        !matches!(self, AcmeError::Refused { .. }) || self.is_no_account()
+    }
+
+    /// Whether the server may accept the order without some of its names.
+    pub fn is_about_names(&self) -> bool {
+        self.is_refusal() && !self.is_general()
+    }
+
+    /// Whether the server refused the request, which ends the order.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, AcmeError::Refused { .. }) && !self.is(&["rateLimited", "serverInternal"])
+    }
+
+    pub fn retry_at(&self) -> Option<i64> {
+        match self {
+            AcmeError::Refused { retry_at, .. } => *retry_at,
+            _ => None,
+        }
+    }
+}
+
+/// An account with an ACME server.
+pub struct Acme {
+    server: Server,
+    account: Account,
+    http: Http,
+    /// The open orders, by address. Without this cache, each call would first ask for a nonce.
+    orders: BTreeMap<String, Order>,
+    /// Addresses of orders whose challenges the server was told to look at.
+    told: BTreeSet<String>,
+}
+
+impl Acme {
+    /// Makes an account. The second value is what [`Acme::open`] needs: JSON with the account's key.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn register(server: &Server, clock: Clock) -> Result<(Acme, String), AcmeError> {
+        let http = Http::new(server.roots.as_deref(), clock)?;
+        let contact = format!("mailto:{}", server.email);
+        let contact = [contact.as_str()];
+        let account = NewAccount {
+            contact: if server.email.is_empty() { &[] } else { &contact },
+            // Setting skep.gateway.acme means agreeing to the server's terms, as docs/gateway.md says.
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let builder = Account::builder_with_http(Box::new(http.clone()));
+        let made = builder.create(&account, server.url.clone(), None).await;
+        let (account, credentials) = made.map_err(failed("make an account", server, &http))?;
+        let stored = serde_json::to_string(&credentials).map_err(AcmeError::Account)?;
+        Ok((Acme::new(server, account, http), stored))
+    }
+
+    /// # Errors
+    /// If the server cannot be reached, or what is stored is damaged.
+    pub async fn open(server: &Server, stored: &[u8], clock: Clock) -> Result<Acme, AcmeError> {
+        let http = Http::new(server.roots.as_deref(), clock)?;
+        let credentials: AccountCredentials = serde_json::from_slice(stored).map_err(AcmeError::Account)?;
+        let builder = Account::builder_with_http(Box::new(http.clone()));
+        let account = builder.from_credentials(credentials).await;
+        let account = account.map_err(failed("open the account", server, &http))?;
+        Ok(Acme::new(server, account, http))
+    }
+
+    fn new(server: &Server, account: Account, http: Http) -> Acme {
+        Acme {
+            server: server.clone(),
+            account,
+            http,
+            orders: BTreeMap::new(),
+            told: BTreeSet::new(),
+        }
+    }
+
+    pub fn server(&self) -> &Server {
+        &self.server
+    }
+
+    fn failed(&self, operation: &'static str) -> impl Fn(instant_acme::Error) -> AcmeError + use<> {
+        failed(operation, &self.server, &self.http)
+    }
+
+    /// Places an order, and returns its address at the server. `replaces` is the id of the certificate that the order renews.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn place(&mut self, names: &Names, replaces: Option<&str>) -> Result<String, AcmeError> {
+        let identifiers: Vec<Identifier> = names.iter().cloned().map(Identifier::Dns).collect();
+        let mut order = NewOrder::new(&identifiers);
+        if let Some((key, serial)) = replaces.and_then(|id| id.split_once('.')) {
+            order = order.replaces(CertificateIdentifier {
+                authority_key_identifier: key.into(),
+                serial: serial.into(),
+            });
+        }
+        let mut placed = self
+            .account
+            .new_order(&order)
+            .await
+            .map_err(self.failed("order a certificate"));
+        // Not every server knows ARI, and none lets a certificate be replaced twice.
+        if replaces.is_some() && placed.as_ref().is_err_and(|error| !error.is(&["rateLimited"])) {
+            let plain = NewOrder::new(&identifiers);
+            placed = self
+                .account
+                .new_order(&plain)
+                .await
+                .map_err(self.failed("order a certificate"));
+        }
+        let order = placed?;
+        let url = order.url().to_string();
+        self.orders.insert(url.clone(), order);
+        Ok(url)
+    }
+
+    async fn order(&mut self, url: &str) -> Result<&mut Order, AcmeError> {
+        let failed = self.failed("look at an order");
+        let order = match self.orders.remove(url) {
+            Some(mut order) => {
+                order.refresh().await.map_err(&failed)?;
+                order
+            }
+            None => self.account.order(url.to_string()).await.map_err(&failed)?,
+        };
+        Ok(self.orders.entry(url.to_string()).or_insert(order))
+    }
+
+    /// Asks how an order stands. `by_tls`: names are to be proven by tls-alpn-01 rather than http-01.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn look(&mut self, url: &str, by_tls: bool) -> Result<Stand, AcmeError> {
+        let failed = self.failed("look at an authorization");
+        let order = self.order(url).await?;
+        match order.state().status {
+            OrderStatus::Ready => return Ok(Stand::Ready),
+            OrderStatus::Processing => return Ok(Stand::Processing),
+            OrderStatus::Valid => return Ok(Stand::Issued),
+            OrderStatus::Pending | OrderStatus::Invalid => {}
+        }
+        let is_lost = order.state().status == OrderStatus::Invalid;
+        let mut error = order.state().error.as_ref().map(words);
+        let (mut proofs, mut names) = (Vec::new(), Names::new());
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(&failed)?;
+            let domain = authorization.identifier().to_string();
+            let refused = authorization
+                .challenges
+                .iter()
+                .find_map(|challenge| challenge.error.as_ref());
+            if let Some(problem) = refused {
+                error = Some(format!("{domain}: {}", words(problem)));
+                names.insert(domain.clone());
+            }
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let kind = kind(&authorization.challenges, by_tls);
+            match kind.and_then(|kind| authorization.challenge(kind)) {
+                Some(challenge) => proofs.push(Proof {
+                    domain,
+                    authorization: challenge.key_authorization().as_str().to_string(),
+                }),
+                None => {
+                    return Ok(Stand::Failed(Refusal {
+                        text: format!(
+                            "{domain}: the server takes neither http-01 nor tls-alpn-01 as a proof"
+                        ),
+                        names: Names::from([domain]),
+                    }));
+                }
+            }
+        }
+        if is_lost {
+            let text = error.unwrap_or_else(|| "the server gives no reason".to_string());
+            return Ok(Stand::Failed(Refusal { text, names }));
+        }
+        Ok(Stand::Open(proofs))
+    }
+
+    /// Tells the server to look for the proofs of an order, once.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn tell(&mut self, url: &str, by_tls: bool) -> Result<(), AcmeError> {
+        if self.told.contains(url) {
+            return Ok(());
+        }
+        let failed = self.failed("have the names proven");
+        let order = self.order(url).await?;
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(&failed)?;
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let kind = kind(&authorization.challenges, by_tls);
+            if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
+                let told = challenge.set_ready().await.map_err(&failed);
+                // The server may have begun the check for an earlier leader. The next look shows the result.
+                if let Err(error) = told
+                    && !error.is(&["malformed"])
+                {
+                    return Err(error);
+                }
+            }
+        }
+        self.told.insert(url.to_string());
+        Ok(())
+    }
+
+    /// `request`: a CSR in DER.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn finalize(&mut self, url: &str, request: &[u8]) -> Result<(), AcmeError> {
+        let failed = self.failed("finish an order");
+        self.order(url).await?.finalize_csr(request).await.map_err(failed)
+    }
+
+    /// The chain in PEM. Only for an order that is [`Stand::Issued`].
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn fetch(&mut self, url: &str) -> Result<String, AcmeError> {
+        let failed = self.failed("fetch a certificate");
+        let chain = self.order(url).await?.certificate().await;
+        let missing = || instant_acme::Error::Str("the certificate");
+        chain.and_then(|chain| chain.ok_or_else(missing)).map_err(failed)
+    }
+
+    /// Forgets what is remembered of an order that has ended.
+    pub fn forget(&mut self, url: &str) {
+        self.orders.remove(url);
+        self.told.remove(url);
+    }
+
+    /// The window in which the server wants a certificate to be renewed, and for how many seconds that answer holds. `None`: the server
+    /// does not support ARI.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub async fn renewal(&self, certificate: &str) -> Result<Option<((i64, i64), i64)>, AcmeError> {
+        let (key, serial) = certificate.split_once('.').unwrap_or_default();
+        let id = CertificateIdentifier {
+            authority_key_identifier: key.into(),
+            serial: serial.into(),
+        };
+        match self.account.renewal_info(&id).await {
+            Ok((info, pause)) => {
+                let window = &info.suggested_window;
+                let window = (window.start.unix_timestamp(), window.end.unix_timestamp());
+                Ok(Some((window, i64::try_from(pause.as_secs()).unwrap_or(i64::MAX))))
+            }
+            Err(instant_acme::Error::Unsupported(_)) => Ok(None),
+            Err(error) => Err(self.failed("ask when to renew a certificate")(error)),
+        }
+    }
+}
+
+/// The kind of challenge that `by_tls` asks for, or the other kind if the server does not offer it.
+fn kind(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
+    let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
+    if by_tls {
+        kinds.reverse();
+    }
+    let is_offered = |kind: &ChallengeType| challenges.iter().any(|challenge| challenge.r#type == *kind);
+    kinds.into_iter().find(is_offered)
+}
+
+fn failed(
+    operation: &'static str,
+    server: &Server,
+    http: &Http,
+) -> impl Fn(instant_acme::Error) -> AcmeError + use<> {
+    let (server, http) = (server.url.clone(), http.clone());
+    move |error| match error {
+        instant_acme::Error::Api(problem) => AcmeError::Refused {
+            kind: problem
+                .r#type
+                .as_deref()
+                .and_then(|kind| kind.rsplit(':').next())
+                .unwrap_or_default()
+                .to_string(),
+            text: words(&problem),
+            retry_at: http.retry_at(),
+        },
+        source => AcmeError::Failed {
+            operation,
+            server: server.clone(),
+            source,
+        },
+    }
+}
+
+/// The server's own words.
+fn words(problem: &Problem) -> String {
+    let detail = problem.detail.as_ref().or(problem.r#type.as_ref());
+    let mut text = detail.cloned().unwrap_or_else(|| "no reason given".to_string());
+    for part in &problem.subproblems {
+        text.push_str(&format!("; {part}"));
+    }
+    text
+}

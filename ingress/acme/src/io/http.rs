@@ -1,0 +1,72 @@
+//! The HTTPS client that the ACME library uses. Remembers the retry time that the server asks for.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::CONTENT_TYPE;
+use hyper::{Request, StatusCode};
+use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use skep_host::io::http_client::{Schemes, Web, WebError, retry_at};
+use skep_manager::Clock;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+
+/// An error status without an ACME problem, from a proxy or from a server that does not speak ACME.
+#[derive(Debug, thiserror::Error)]
+#[error("the answer is {0}, without an explanation")]
+struct Unexplained(StatusCode);
+
+/// The HTTPS client. Clones share their state.
+#[derive(Clone)]
+pub struct Http {
+    web: Web<BodyWrapper<Bytes>>,
+    clock: Clock,
+    /// When the server wants the next try, in Unix seconds. 0 if the last answer named no time.
+    retry_at: Arc<AtomicI64>,
+}
+
+impl Http {
+    /// `roots` is in PEM, and replaces the host's root certificates.
+    ///
+    /// # Errors
+    /// If there are no roots to check a server with.
+    pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, WebError> {
+        Ok(Http {
+            web: Web::new(roots, Schemes::Https, DEADLINE)?,
+            clock,
+            retry_at: Arc::default(),
+        })
+    }
+
+    /// Unix seconds before which the server wants no other try, if its last answer was a refusal that said so.
+    pub fn retry_at(&self) -> Option<i64> {
+        Some(self.retry_at.load(Ordering::Relaxed)).filter(|at| *at != 0)
+    }
+}
+
+impl HttpClient for Http {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let http = self.clone();
+        Box::pin(async move {
+            http.retry_at.store(0, Ordering::Relaxed);
+            let answer = http.web.send(request).await;
+            let answer = answer.map_err(|error| Error::Other(error.into()))?;
+            let (status, headers) = (answer.status(), answer.headers());
+            if status.is_client_error() || status.is_server_error() {
+                let asked = retry_at(headers, http.clock.now_s());
+                http.retry_at.store(asked.unwrap_or(0), Ordering::Relaxed);
+                let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+                if !kind.is_some_and(|kind| kind.contains("json")) {
+                    return Err(Error::Other(Unexplained(status).into()));
+                }
+            }
+            Ok(BytesResponse::from(answer))
+        })
+    }
+}

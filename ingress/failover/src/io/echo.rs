@@ -1,0 +1,134 @@
+//! Checks whether the data plane of a silent node still works, by sending an echo packet (as in BFD) to its
+//! probe port. The node's eBPF program reflects the packet without the agent. On an interface without the
+//! program, the kernel sends "port unreachable" while the port is closed. Both count as a reply, which
+//! `core/hosts.rs` interprets.
+//!
+//! Echo packets use a separate socket, because a pending ICMP error fails the socket's next call, even one
+//! for another host.
+
+use std::io::{ErrorKind, IoSliceMut};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::os::fd::AsRawFd;
+
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
+use skep_common::chain;
+use skep_ebpf_common::ECHO_PAYLOAD;
+use tracing::debug;
+
+use crate::io::send_buffer;
+
+/// The max number of replies of each kind that one call reads.
+const BATCH: usize = 256;
+
+pub struct EchoSocket {
+    socket: UdpSocket,
+}
+
+impl EchoSocket {
+    pub fn bind(address: IpAddr) -> std::io::Result<Self> {
+        let socket = UdpSocket::bind((address, 0))?;
+        socket.set_nonblocking(true)?;
+        send_buffer::enlarge(&socket)?;
+        if address.is_ipv4() {
+            setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?;
+        }
+        Ok(Self { socket })
+    }
+
+    pub fn send(&self, address: SocketAddr) {
+        let mut sent = self.socket.send_to(&ECHO_PAYLOAD, address);
+        if sent.is_err() {
+            // The error may belong to an earlier echo packet, so retry once.
+            sent = self.socket.send_to(&ECHO_PAYLOAD, address);
+        }
+        if let Err(error) = sent {
+            debug!(%address, error = %chain(&error), "knock at a silent peer");
+        }
+    }
+
+    /// Returns the hosts that have replied since the last call.
+    pub fn responders(&self) -> Vec<SocketAddr> {
+        let mut responders = self.refused();
+        let mut payload = [0; ECHO_PAYLOAD.len() + 1];
+        for _ in 0..BATCH {
+            match self.socket.recv_from(&mut payload) {
+                Ok((length, from)) if payload[..length] == ECHO_PAYLOAD => responders.push(from),
+                Ok((length, from)) => debug!(%from, length, "not the answer to a knock"),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // A refusal has just arrived. The next call reads it from the queue of errors.
+                Err(error) => debug!(error = %chain(&error), "read the answer to a knock"),
+            }
+        }
+        responders
+    }
+
+    fn refused(&self) -> Vec<SocketAddr> {
+        let mut refused = Vec::new();
+        for _ in 0..BATCH {
+            let mut byte = [0];
+            let mut iov = [IoSliceMut::new(&mut byte)];
+            let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in);
+            let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
+            let received =
+                recvmsg::<SockaddrIn>(self.socket.as_raw_fd(), &mut iov, Some(&mut control), flags);
+            let message = match received {
+                Ok(message) => message,
+                Err(errno) => {
+                    let error = std::io::Error::from(errno);
+                    if error.kind() != ErrorKind::WouldBlock {
+                        debug!(error = %chain(&error), "read who refused a knock");
+                    }
+                    break;
+                }
+            };
+            // The address is the echo packet's destination.
+            let Some(to) = message.address else { continue };
+            let is_refusal = message.cmsgs().is_ok_and(|mut all| {
+                all.any(|one| {
+                    matches!(one, ControlMessageOwned::Ipv4RecvErr(error, _)
+                        if error.ee_errno == libc::ECONNREFUSED as u32)
+                })
+            });
+            if is_refusal {
+                refused.push(SocketAddrV4::new(to.ip(), to.port()).into());
+            }
+        }
+        refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_kernel_refuses_for_an_agent_that_is_away() {
+        let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
+        let agent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let here = agent.local_addr().unwrap();
+        echo_socket.send(here);
+        std::thread::sleep(Duration::from_millis(50));
+        assert_eq!(echo_socket.responders(), []);
+        drop(agent);
+        echo_socket.send(here);
+        std::thread::sleep(Duration::from_millis(50));
+        echo_socket.send(here);
+        assert!(echo_socket.responders().contains(&here));
+    }
+
+    #[test]
+    fn only_a_knock_that_comes_back_is_an_answer() {
+        let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
+        let node = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = node.local_addr().unwrap();
+        echo_socket.send(address);
+        let mut echo = [0; ECHO_PAYLOAD.len()];
+        let (_, sender) = node.recv_from(&mut echo).unwrap();
+        node.send_to(b"something else", sender).unwrap();
+        node.send_to(&echo, sender).unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+        assert_eq!(echo_socket.responders(), [address]);
+    }
+}

@@ -1,0 +1,330 @@
+//! The main loop of the probes. It processes incoming packets, sends the packets that are due, and publishes
+//! the results. It also logs the warning "this node stood still". `core/detector.rs` decides how often nodes
+//! are probed, and when a node is dead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use skep_common::chain;
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use crate::core::detector::{INTERVAL, STARVED_AFTER};
+use crate::core::held::Held;
+use crate::core::hosts::Hosts;
+use crate::core::keys::Keys;
+use crate::core::lease::Environment;
+use crate::core::message::{MAX_LEN, Message};
+use crate::core::node::{Event, Node};
+use crate::core::path_fault::{PathFault, Sources};
+use crate::core::watched::Watched;
+use crate::io::datagrams::Datagrams;
+use crate::io::echo::EchoSocket;
+use crate::io::sink::Sink;
+use crate::io::{clock, priority};
+
+/// The delay after a receive error, so that a persistent error does not cause a busy loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+/// The max number of datagrams to receive before the timers run.
+const BATCH: usize = 512;
+/// How often path faults are published.
+const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The channels on which the results are published.
+pub struct Outputs {
+    pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
+    pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
+    pub rtt: watch::Sender<Arc<BTreeMap<u32, Duration>>>,
+    pub held: watch::Sender<Arc<BTreeMap<u32, Held>>>,
+    pub withdrawn: watch::Sender<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
+    pub troubles: watch::Sender<Arc<BTreeMap<u32, PathFault>>>,
+}
+
+pub struct Prober {
+    keys: Keys,
+    node: Node,
+    addresses: BTreeMap<u32, SocketAddr>,
+    echo_socket: EchoSocket,
+    hosts: Hosts,
+    next_echo: Duration,
+    environment: SinkEnvironment,
+    outputs: Outputs,
+    now: Duration,
+    next_rtt: Duration,
+    sources: Sources,
+    next_fault_check: Duration,
+    /// Whether the results may have changed since they were last published.
+    has_changes: bool,
+}
+
+/// Adapts the [`Sink`] and the wall clock to the pure logic.
+struct SinkEnvironment(Box<dyn Sink>);
+
+impl Environment for SinkEnvironment {
+    fn may_hold(&mut self, index: u32, alone: bool) -> bool {
+        self.0.may_hold(index, alone)
+    }
+
+    fn unix_ms(&self) -> u64 {
+        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        // A time before 1970 counts as 0.
+        u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl Prober {
+    pub fn new(
+        self_index: u32,
+        boot: u64,
+        echo_socket: EchoSocket,
+        now: Duration,
+        outputs: Outputs,
+        sink: Box<dyn Sink>,
+    ) -> Self {
+        Self {
+            keys: Keys::default(),
+            node: Node::new(self_index, boot, now),
+            addresses: BTreeMap::new(),
+            echo_socket,
+            hosts: Hosts::default(),
+            next_echo: now,
+            environment: SinkEnvironment(sink),
+            outputs,
+            now,
+            next_rtt: now,
+            sources: Sources::default(),
+            next_fault_check: now,
+            has_changes: true,
+        }
+    }
+
+    /// Runs until the sender of `stop` is gone.
+    pub async fn run(
+        mut self,
+        socket: std::net::UdpSocket,
+        mut watched: watch::Receiver<Arc<Watched>>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        match priority::raise() {
+            priority::Class::Ordinary(error) => {
+                warn!(
+                    error = %chain(&error),
+                    "the probes are scheduled like everything else: a busy node may be taken for a dead one"
+                );
+            }
+            class => info!(?class, "probes are scheduled first"),
+        }
+        let socket = match Datagrams::new(socket) {
+            Ok(socket) => socket,
+            Err(error) => {
+                warn!(error = %chain(&error), "the probe socket cannot be waited for: no probes");
+                return;
+            }
+        };
+        watched.mark_changed();
+        let mut watched_open = true;
+        let mut pause = Duration::ZERO;
+        loop {
+            let due = self.node.next_due().saturating_sub(self.now).max(pause);
+            let mut is_new = false;
+            tokio::select! {
+                changed = watched.changed(), if watched_open => {
+                    watched_open = changed.is_ok();
+                    is_new = watched_open;
+                }
+                changed = stop.changed() => match changed {
+                    Ok(()) => self.node.stop(),
+                    Err(_) => return,
+                },
+                () = tokio::time::sleep(due) => {}
+                ready = socket.readable(), if pause.is_zero() => if let Err(error) = ready {
+                    warn!(error = %chain(&error), "wait for a probe");
+                },
+            }
+            // Apply the configuration first, because pending datagrams may be signed with a new key.
+            if is_new || watched.has_changed().unwrap_or(false) {
+                let value = watched.borrow_and_update().clone();
+                self.tick();
+                self.watch(&value);
+            }
+            // Receive first, so that a peer is not suspected while its datagrams wait in the socket.
+            pause = self.receive(&socket);
+            self.step(&socket);
+            self.publish();
+        }
+    }
+
+    /// Updates `now`. If the clock cannot be read, time stops here, and the leases expire in the kernel.
+    fn tick(&mut self) {
+        match clock::monotonic() {
+            Ok(now) => {
+                let gap = now.saturating_sub(self.now);
+                if gap > STARVED_AFTER {
+                    warn!(?gap, "this node stood still: others may have taken it for dead");
+                }
+                self.now = now;
+            }
+            Err(error) => warn!(error = %chain(&error), "read the clock of the probes"),
+        }
+    }
+
+    fn watch(&mut self, watched: &Watched) {
+        self.keys = watched.keys.clone();
+        self.addresses = watched
+            .peers
+            .iter()
+            .map(|peer| (peer.index, peer.address))
+            .collect();
+        self.node.watch(watched, self.now);
+        self.has_changes = true;
+    }
+
+    /// Handles pending datagrams. Returns how long to wait before the next read.
+    fn receive(&mut self, socket: &Datagrams) -> Duration {
+        self.tick();
+        // One byte more than a datagram may have, so that a longer one is not mistaken for a valid one.
+        let mut buffer = [0; MAX_LEN + 1];
+        for _ in 0..BATCH {
+            match socket.receive(&mut buffer) {
+                Ok((length, from)) => {
+                    let bytes = &buffer[..length];
+                    match self.keys.open(|key| Message::open(key, bytes)) {
+                        Some(message) => {
+                            let sender = message.envelope.sender;
+                            let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
+                            self.sources.note(sender, from.ip(), advertised, self.now);
+                            self.node.receive(&message, self.now, &mut self.environment);
+                        }
+                        None => debug!(%from, length, "not a probe of this swarm"),
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => {
+                    warn!(error = %chain(&error), "receive a probe");
+                    return ERROR_BACKOFF;
+                }
+            }
+        }
+        Duration::ZERO
+    }
+
+    fn step(&mut self, socket: &Datagrams) {
+        self.tick();
+        self.node.poll(self.now, &mut self.environment);
+        self.poll_echoes();
+        // Update the kernel before sending to the peers.
+        let events = self.node.take_events();
+        for event in &events {
+            self.handle_event(event);
+        }
+        for (node, up) in self.hosts.changes(self.node.alive(), self.now) {
+            info!(node, up, "host of a marked peer");
+            self.has_changes = true;
+            if up {
+                self.environment.0.silent(node);
+            } else {
+                self.environment.0.mark(node, false);
+            }
+        }
+        self.has_changes |= !events.is_empty();
+        self.send(socket);
+        if self.now >= self.next_rtt {
+            self.next_rtt = self.now + INTERVAL;
+            self.outputs.rtt.send_replace(Arc::new(self.node.rtt()));
+        }
+        if self.now >= self.next_fault_check {
+            self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;
+            let troubles = self.sources.troubles(self.node.silences(self.now), self.now);
+            replace(&self.outputs.troubles, &troubles);
+        }
+    }
+
+    fn handle_event(&mut self, event: &Event) {
+        match event {
+            Event::Mark { node, alive } => {
+                if !alive && !self.node.probes(*node) {
+                    self.hosts.expect(*node, self.now);
+                }
+                if !alive && self.hosts.mark(*node, self.now) {
+                    self.environment.0.silent(*node);
+                } else {
+                    self.environment.0.mark(*node, *alive);
+                }
+                info!(node, alive, "peer mark changed");
+            }
+            Event::Lease {
+                index,
+                held,
+                own_until,
+            } => {
+                let until = own_until.map(|until| u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
+                self.environment.0.lease(*index, held, until);
+            }
+            Event::Withdrawn => {}
+        }
+    }
+
+    /// Handles echo replies, and sends echo packets to silent peers to check whether their hosts are up.
+    fn poll_echoes(&mut self) {
+        for from in self.echo_socket.responders() {
+            let peer = self.addresses.iter().find(|(_, address)| **address == from);
+            if let Some((&peer, _)) = peer {
+                self.hosts.handle_reply(peer, self.now);
+            }
+        }
+        if self.now < self.next_echo {
+            return;
+        }
+        self.next_echo = self.now + INTERVAL;
+        for peer in self.node.quiet(self.now) {
+            if let Some(address) = self.addresses.get(&peer) {
+                self.echo_socket.send(*address);
+            }
+        }
+    }
+
+    /// A failed send is treated as packet loss.
+    fn send(&mut self, socket: &Datagrams) {
+        let messages = self.node.take_outbox(self.now);
+        let Some(key) = self.keys.own() else { return };
+        for message in messages {
+            let receiver = message.envelope.receiver;
+            let Some(address) = self.addresses.get(&receiver) else {
+                continue;
+            };
+            if let Err(error) = socket.send(&message.seal(key), *address) {
+                debug!(peer = receiver, %address, error = %chain(&error), "send a probe");
+            }
+        }
+    }
+
+    fn publish(&mut self) {
+        if !std::mem::take(&mut self.has_changes) {
+            return;
+        }
+        // Before the marks, so that no reader takes a silent peer for a dead one.
+        replace(&self.outputs.silent, self.hosts.up());
+        replace(&self.outputs.alive, self.node.alive());
+        replace(&self.outputs.withdrawn, &self.node.withdrawn());
+        let held = self.node.held();
+        for (index, held) in &held {
+            if self.outputs.held.borrow().get(index) != Some(held) {
+                info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of an ingress address");
+            }
+        }
+        replace(&self.outputs.held, &held);
+    }
+}
+
+fn replace<T: PartialEq + Clone>(sender: &watch::Sender<Arc<T>>, new: &T) {
+    sender.send_if_modified(|current| {
+        let changed = **current != *new;
+        if changed {
+            *current = Arc::new(new.clone());
+        }
+        changed
+    });
+}

@@ -1,0 +1,31 @@
+//! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds an
+//! ingress address. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
+//! `core/lease/owner.rs` decides who gets an address and when.
+//!
+//! The probes notice a dead node quickly, and the managers notice it slowly. The probes never move tasks.
+//! When several peers stop hearing from a node, the node is *marked*, and look-ups skip its tasks until it
+//! answers again. Each node keeps its own marks, and never stores them. Leases on addresses need no manager
+//! either. The managers only say which nodes may hold an address and which nodes vote.
+//!
+//! - [`core::message`] encodes a datagram, and signs it with the swarm's key ([`core::keys`]).
+//! - [`core::detector`] decides which nodes are alive.
+//! - [`core::lease`] decides which node holds an address.
+//! - [`core::withdrawn`] tracks the tasks that other nodes report as ended.
+//! - [`core::node`] combines these parts, with one clock, an outbox and a list of events.
+//! - [`io::socket`] starts the thread, and offers the results on watch channels.
+//! - [`io::thread`] sends and receives with high priority ([`io::priority`]). The thread gets its
+//!   configuration from a watch channel, and reports each result to the [`Sink`] first.
+
+pub mod core;
+#[cfg(test)]
+mod fuzz;
+pub mod io;
+#[cfg(test)]
+mod simulation;
+
+pub use self::core::held::{Held, Reason};
+pub use self::core::keys::Keys;
+pub use self::core::path_fault::{PathFault, Silence};
+pub use self::core::watched::{Lease, Peer, Watched};
+pub use io::sink::Sink;
+pub use io::socket::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};

@@ -1,0 +1,103 @@
+//! Tests the rotation of the probes' key, in the same steps as the managers use
+//! (`skep_orchestrator::network::probe_key`). A step begins when all running nodes have completed the previous step.
+
+use std::time::Duration;
+
+use super::seeds;
+use super::sim::{Sim, State, ms};
+use crate::core::keys::Keys;
+use crate::core::lease::LEASE;
+
+const OLD: [u8; 32] = [0; 32];
+const NEW: [u8; 32] = [1; 32];
+
+/// What nodes are told, one after the other: the first key signs.
+const STEPS: [&[[u8; 32]]; 3] = [&[OLD, NEW], &[NEW, OLD], &[NEW]];
+
+/// Five nodes, of which the first holds the address.
+fn settled(seed: u64) -> Sim {
+    let mut sim = Sim::new(seed, 5, &[1, 2, 3], &[1, 2, 3]);
+    sim.until_held_by(&[1], ms(1500));
+    let lead = sim.chance.below(700);
+    sim.run(ms(6000 + lead));
+    sim
+}
+
+fn tell(sim: &mut Sim, index: u32, keys: &[[u8; 32]]) {
+    sim.machine(index).config.keys = Keys::new(keys.iter().copied());
+    sim.inform(index);
+}
+
+/// All steps; in each, nodes hear of it in any order, up to 300 ms apart.
+fn change(sim: &mut Sim, nodes: &[u32]) {
+    for keys in STEPS {
+        let mut order = nodes.to_vec();
+        sim.chance.shuffle(&mut order);
+        for index in order {
+            tell(sim, index, keys);
+            let wait = sim.chance.below(300);
+            sim.run(ms(wait));
+        }
+    }
+}
+
+#[test]
+fn a_new_key_marks_no_living_node_and_ends_no_lease() {
+    for seed in seeds(12) {
+        let mut sim = settled(seed);
+        // A link to another continent, and datagrams that wait for a CPU.
+        sim.delay = (100, [1500, 60_000][seed as usize % 2]);
+        sim.late = (0, [1500, 20_000][seed as usize / 2 % 2]);
+        sim.run(ms(2000));
+        let begin = sim.now;
+        let changes = sim.history.len();
+        change(&mut sim, &[1, 2, 3, 4, 5]);
+        sim.run(ms(2000));
+        assert!(sim.marked_ever.is_empty(), "seed {seed}: {:?}", sim.marked_ever);
+        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.history.len(), changes, "seed {seed}: the holder stays");
+    }
+}
+
+#[test]
+fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key() {
+    for seed in seeds(6) {
+        let mut sim = settled(seed);
+        sim.set(1, State::Dead);
+        sim.until_held_by(&[2], LEASE + ms(100));
+        let begin = sim.now;
+        change(&mut sim, &[2, 3, 4, 5]);
+        assert_eq!(Vec::from_iter(sim.marked_ever.clone()), [1], "seed {seed}");
+        // It knows what it knew: nobody hears it, and it hears nobody.
+        sim.set(1, State::Up);
+        sim.run(ms(3000));
+        assert_eq!(sim.holders(), [2], "seed {seed}");
+        assert!(sim.machines[&2].marks.contains(&1), "seed {seed}");
+        assert!(
+            sim.machines[&1].marks.is_empty(),
+            "seed {seed}: it is the one that is cut off"
+        );
+        // Its session with the managers tells it the new one.
+        tell(&mut sim, 1, &[NEW]);
+        sim.run(ms(1000));
+        for index in 1..=5 {
+            assert!(sim.machines[&index].marks.is_empty(), "seed {seed}: node {index}");
+        }
+        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+    }
+}
+
+#[test]
+fn who_knows_only_the_old_key_is_heard_until_the_last_step() {
+    let mut sim = settled(1);
+    for (step, keys) in STEPS.iter().enumerate() {
+        for index in 1..=4 {
+            tell(&mut sim, index, keys);
+        }
+        sim.run(ms(100));
+        // Node 5 hears the others as long as they sign with the old one.
+        sim.run(ms(1500));
+        let is_marked = sim.machines[&1].marks.contains(&5);
+        assert_eq!(is_marked, step > 0, "step {step}");
+    }
+}

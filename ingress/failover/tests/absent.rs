@@ -1,0 +1,73 @@
+//! Tests that probes are still sent while many nodes of the local network are switched off. The test needs root, and runs in a
+//! temporary network namespace.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, unshare};
+use skep_failover::{DEFAULT_PORT, Held, Keys, Peer, ProbeConfig, Sink, Watched, start};
+use tokio::sync::watch;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+struct Deaf;
+
+impl Sink for Deaf {
+    fn silent(&mut self, _: u32) {}
+
+    fn mark(&mut self, _: u32, _: bool) {}
+
+    fn lease(&mut self, _: u32, _: &Held, _: Option<u64>) {}
+
+    fn may_hold(&mut self, _: u32, _: bool) -> bool {
+        true
+    }
+}
+
+/// Moves this thread to a network 192.0.2.0/24 in which nobody answers ARP.
+fn enter_empty_network() {
+    unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace (are you root?)");
+    let script = "ip link add eth0 up type veth peer name far; ip link set far up; ip link set lo up; \
+                  ip address add 192.0.2.1/24 dev eth0";
+    let status = Command::new("sh").args(["-ec", script]).status();
+    assert!(status.expect("run ip").success());
+}
+
+/// How many datagrams the kernel has refused in this namespace because their socket's send buffer was full.
+fn refused_datagrams() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/net/snmp").expect("read the counters");
+    let mut lines = counters.lines().filter(|line| line.starts_with("Udp:"));
+    let (names, values) = (lines.next().expect("names"), lines.next().expect("values"));
+    let mut pairs = names.split(' ').zip(values.split(' '));
+    let (_, value) = pairs.find(|(name, _)| *name == "SndbufErrors").expect("counter");
+    value.parse().expect("a number")
+}
+
+#[test]
+fn probes_for_dead_nodes_leave_room_for_the_living() {
+    enter_empty_network();
+    let living = UdpSocket::bind("192.0.2.1:0").unwrap();
+    living.set_read_timeout(Some(PATIENCE)).unwrap();
+    let dead = (3..=16).map(|last| SocketAddr::from(([192, 0, 2, last], DEFAULT_PORT)));
+    let addresses = [living.local_addr().unwrap()].into_iter().chain(dead);
+    let peers = (2..)
+        .zip(addresses)
+        .map(|(index, address)| Peer { index, address });
+    let (_sender, watched) = watch::channel(Arc::new(Watched {
+        keys: Keys::new([[7; 32]]),
+        peers: peers.collect(),
+        ..Watched::default()
+    }));
+    let config = ProbeConfig {
+        bind: ([192, 0, 2, 1], DEFAULT_PORT).into(),
+        self_index: 1,
+    };
+    let _probe = start(config, watched, Box::new(Deaf)).unwrap();
+    // A probe and a knock in each of 30 rounds. ARP gives up after as many rounds.
+    for _ in 0..60 {
+        living.recv(&mut [0; 2048]).unwrap();
+    }
+    assert_eq!(refused_datagrams(), 0);
+}

@@ -1,0 +1,82 @@
+//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. A client that uses no more
+//! than its share of the limit loses nothing.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use skep_common::limiter::Source;
+
+/// A connection or a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Holder {
+    pub client: Source,
+    pub bytes: u64,
+    /// The time since the holder last made progress.
+    pub waited: Duration,
+}
+
+/// The positions of the holders that must go, so that the others have at most `limit` bytes.
+///
+/// A client's share is half of an equal part of `limit`. With whole parts, a browser that loads a page would be the only client above its
+/// share among a thousand addresses that each hold one idle connection.
+pub fn evict(holders: &[Holder], limit: u64) -> Vec<usize> {
+    let mut used = HashMap::<Source, u64>::new();
+    for holder in holders {
+        *used.entry(holder.client).or_default() += holder.bytes;
+    }
+    let mut total: u64 = used.values().sum();
+    let share = limit / 2 / used.len().max(1) as u64;
+    let mut order: Vec<usize> = (0..holders.len()).collect();
+    order.sort_by_key(|at| std::cmp::Reverse(holders[*at].waited));
+    order.retain(|at| {
+        let holder = &holders[*at];
+        let of_client = used.entry(holder.client).or_default();
+        let must_go = total > limit && *of_client > share;
+        if must_go {
+            *of_client -= holder.bytes;
+            total -= holder.bytes;
+        }
+        must_go
+    });
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn holder(client: u8, bytes: u64, waited: u64) -> Holder {
+        Holder {
+            client: Source::from(std::net::IpAddr::from([192, 0, 2, client])),
+            bytes,
+            waited: Duration::from_secs(waited),
+        }
+    }
+
+    #[test]
+    fn a_modest_client_keeps_what_it_has_however_long_it_waits() {
+        let mut holders = vec![holder(0, 10, 3600)];
+        holders.extend((0..10).map(|waited| holder(1, 10, waited)));
+        assert_eq!(evict(&holders, 90), [10, 9]);
+    }
+
+    #[test]
+    fn many_idle_addresses_give_way_to_a_busy_client() {
+        let mut holders = vec![holder(0, 1, 0); 20];
+        holders.extend((1..=100).map(|client| holder(client, 1, 30)));
+        assert_eq!(evict(&holders, 100), Vec::from_iter(20..40));
+    }
+
+    proptest! {
+        #[test]
+        fn what_stays_fits(all in prop::collection::vec((0..8_u8, 1..100_u64, 0..9_u64), 0..50), limit in 0..2000_u64) {
+            let holders: Vec<_> = all.iter().map(|(client, bytes, waited)| holder(*client, *bytes, *waited)).collect();
+            let total: u64 = holders.iter().map(|holder| holder.bytes).sum();
+            let freed: u64 = evict(&holders, limit).iter().map(|at| holders[*at].bytes).sum();
+            prop_assert!(total - freed <= limit);
+            prop_assert_eq!(freed == 0, total <= limit);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Tests which certificate the gateway presents for a host name, and how the gateway answers ACME challenges.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use http_body_util::BodyExt;
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm};
+use ring::digest::{SHA256, digest};
+use rustls::ServerConfig;
+use rustls::pki_types::PrivateKeyDer;
+use skep_gateway::feed::{Certificate, Challenge, Feed};
+use tokio_rustls::TlsAcceptor;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::client::{ask, request, tls};
+use crate::stage::Stage;
+use crate::task::{Task, feed};
+
+fn make(name: &str, domains: &[&str], algorithm: &'static SignatureAlgorithm) -> Certificate {
+    let key = KeyPair::generate_for(algorithm).unwrap();
+    let domains: Vec<String> = domains.iter().map(ToString::to_string).collect();
+    let certificate = CertificateParams::new(domains)
+        .unwrap()
+        .self_signed(&key)
+        .unwrap();
+    Certificate {
+        name: name.to_owned(),
+        pem: key.serialize_pem() + &certificate.pem(),
+    }
+}
+
+/// For tasks that speak HTTPS.
+pub fn acceptor() -> TlsAcceptor {
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::new(vec!["task".to_owned()])
+        .unwrap()
+        .self_signed(&key)
+        .unwrap();
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    let mut config = config
+        .with_single_cert(vec![certificate.der().clone()], key)
+        .unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    TlsAcceptor::from(Arc::new(config))
+}
+
+/// The first name in the certificate that a client gets for `name`.
+async fn shown(stage: &Stage, name: &str) -> String {
+    let stream = tls(stage.https(), name, &["http/1.1"]).await.unwrap();
+    let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
+    let (_, certificate) = X509Certificate::from_der(&certificate).unwrap();
+    let names = certificate.subject_alternative_name().unwrap().unwrap();
+    names.value.general_names[0].to_string()
+}
+
+#[tokio::test]
+async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
+    let exact = make(
+        "exact",
+        &["shop.example.com", "www.example.com"],
+        &PKCS_ECDSA_P256_SHA256,
+    );
+    let wildcard = make("wildcard", &["*.example.com"], &PKCS_ECDSA_P256_SHA256);
+    let mut stage = Stage::new(Feed::default()).await;
+    let before = shown(&stage, "shop.example.com").await;
+    assert!(before.contains("no-certificate-yet"), "{before}");
+
+    let broken = Certificate {
+        name: "broken".to_owned(),
+        pem: "not at all".to_owned(),
+    };
+    let certificates = vec![exact, wildcard, broken];
+    let answer = stage
+        .tell(Feed {
+            certificates,
+            ..Feed::default()
+        })
+        .await;
+    assert_eq!(answer["problems"].as_array().unwrap().len(), 1);
+    assert!(
+        answer["problems"][0].as_str().unwrap().contains("broken"),
+        "{answer}"
+    );
+    for (name, expected) in [
+        ("shop.example.com", "shop.example.com"),
+        ("WWW.example.com", "shop.example.com"),
+        ("other.example.com", "*.example.com"),
+        ("a.b.example.com", "no-certificate-yet"),
+        ("example.com", "no-certificate-yet"),
+    ] {
+        let shown = shown(&stage, name).await;
+        assert!(shown.contains(expected), "{name}: {shown}");
+    }
+}
+
+/// RFC 8555, 8.3.
+#[tokio::test]
+async fn an_acme_server_finds_the_proof_over_http() {
+    let task = Task::new("a").await;
+    let mut feed = feed(&[&task]);
+    feed.challenges = vec![challenge()];
+    let stage = Stage::new(feed).await;
+    let answer = ask(stage.http(), request("GET", "/.well-known/acme-challenge/token")).await;
+    assert_eq!(answer.status(), StatusCode::OK);
+    assert_eq!(
+        answer.into_body().collect().await.unwrap().to_bytes(),
+        "token.thumbprint"
+    );
+    // Another token may be one of the task itself.
+    let answer = ask(stage.http(), request("GET", "/.well-known/acme-challenge/other")).await;
+    assert_eq!(crate::client::tale(answer).await["task"], "a");
+}
+
+/// RFC 8737, 3.
+#[tokio::test]
+async fn an_acme_server_finds_the_proof_in_a_handshake() {
+    let stage = Stage::new(Feed {
+        challenges: vec![challenge()],
+        ..Feed::default()
+    })
+    .await;
+    let stream = tls(stage.https(), "shop.example.com", &["acme-tls/1"])
+        .await
+        .unwrap();
+    let session = stream.get_ref().1;
+    assert_eq!(session.alpn_protocol(), Some(&b"acme-tls/1"[..]));
+    let certificate = session.peer_certificates().unwrap()[0].clone();
+    let (_, certificate) = X509Certificate::from_der(&certificate).unwrap();
+    let proof = certificate
+        .extensions()
+        .iter()
+        .find(|extension| extension.oid.to_id_string() == "1.3.6.1.5.5.7.1.31");
+    let proof = proof.unwrap();
+    assert!(proof.critical);
+    // An OCTET STRING of 32 bytes.
+    let expected = [&[4, 32], digest(&SHA256, b"token.thumbprint").as_ref()].concat();
+    assert_eq!(proof.value, expected);
+    // A name that nobody proves must fail, and not get another certificate.
+    assert!(
+        tls(stage.https(), "other.example.com", &["acme-tls/1"])
+            .await
+            .is_err()
+    );
+}
+
+fn challenge() -> Challenge {
+    Challenge {
+        domain: "shop.example.com".to_owned(),
+        token: "token".to_owned(),
+        authorization: "token.thumbprint".to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn sessions_are_resumed() {
+    use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    let certificate = make("own", &["web.test"], &PKCS_ECDSA_P256_SHA256);
+    let mut roots = RootCertStore::empty();
+    let der = rustls::pki_types::pem::PemObject::from_pem_slice(certificate.pem.as_bytes()).unwrap();
+    roots.add(der).unwrap();
+    let task = Task::new("a").await;
+    let mut feed = feed(&[&task]);
+    feed.certificates = vec![certificate];
+    let stage = Stage::new(feed).await;
+    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(
+        config.with_root_certificates(roots).with_no_client_auth(),
+    ));
+    let mut kinds = Vec::new();
+    for _ in 0..2 {
+        let stream = tokio::net::TcpStream::connect(stage.https()).await.unwrap();
+        let mut stream = connector
+            .connect("web.test".try_into().unwrap(), stream)
+            .await
+            .unwrap();
+        // Tickets come with the first answer.
+        let request = b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n";
+        tokio::io::AsyncWriteExt::write_all(&mut stream, request)
+            .await
+            .unwrap();
+        tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut Vec::new())
+            .await
+            .unwrap();
+        kinds.push(stream.get_ref().1.handshake_kind().unwrap());
+    }
+    assert_eq!(kinds, [HandshakeKind::Full, HandshakeKind::Resumed]);
+}

@@ -1,0 +1,62 @@
+//! Tests that the gateway counts each request exactly once, under the right router, in its reports to the agent.
+
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt, Full};
+use skep_gateway::feed::Counts;
+
+use crate::client::{ask, http2, request};
+use crate::stage::{Stage, until};
+use crate::task::{Task, feed};
+
+/// Size of the answer's body.
+async fn get(stage: &Stage, path: &str) -> u64 {
+    let answer = ask(stage.http(), request("GET", path)).await;
+    answer.into_body().collect().await.unwrap().to_bytes().len() as u64
+}
+
+#[tokio::test]
+async fn each_request_is_counted_once_whichever_worker_has_it() {
+    let task = Task::new("a").await;
+    let mut stage = Stage::new(feed(&[&task])).await;
+    let mut sent = get(&stage, "/bytes/100000").await + get(&stage, "/status/404").await;
+    let upload = Request::post("/").header("host", "web.test");
+    let answer = ask(stage.http(), upload.body(Full::from(vec![b'x'; 70_000])).unwrap()).await;
+    sent += answer.into_body().collect().await.unwrap().to_bytes().len() as u64;
+    let secure = Request::get("https://web.test/status/500").body(Full::<Bytes>::default());
+    let answer = http2(stage.https())
+        .await
+        .send_request(secure.unwrap())
+        .await
+        .unwrap();
+    assert_eq!(answer.status(), StatusCode::INTERNAL_SERVER_ERROR);
+    drop(answer);
+    let strange = Request::get("/").header("host", "other.test");
+    let answer = ask(stage.http(), strange.body(Full::default()).unwrap()).await;
+    assert_eq!(answer.status(), StatusCode::NOT_FOUND);
+
+    let old = stage.workers();
+    stage.upgrade();
+    stage.answer().await;
+    until(|| stage.workers().iter().all(|worker| !old.contains(worker))).await;
+    // The routes come anew, too.
+    stage.tell(feed(&[&task])).await;
+    for _ in 0..10 {
+        sent += get(&stage, "/bytes/1").await;
+    }
+    stage.stop().await;
+
+    let counted = stage.counted().await;
+    let answers = |router: &str| counted.get(router).map(|counts| counts.answers);
+    assert_eq!(answers("web"), Some([0, 12, 0, 1, 0]));
+    assert_eq!(answers("secure"), Some([0, 0, 0, 0, 1]));
+    assert_eq!(answers(""), Some([0, 0, 0, 1, 0]), "no router has it");
+    assert_eq!(counted.len(), 3);
+    let Counts {
+        durations, received, ..
+    } = counted["web"];
+    assert_eq!(
+        (durations.iter().sum::<u64>(), received, counted["web"].sent),
+        (13, 70_000, sent)
+    );
+}

@@ -1,0 +1,22 @@
+//! Tests that the table of labels in `docs/gateway.md` matches the program's list. `INSTA_UPDATE=always` rewrites the table.
+
+use std::fs;
+
+use skep_gateway::core::supported;
+
+const BEGIN: &str = "<!-- labels -->\n";
+const END: &str = "<!-- end of labels -->";
+
+#[test]
+fn the_documentation_has_all_labels() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/gateway.md");
+    let text = fs::read_to_string(path).unwrap();
+    let (before, rest) = text.split_once(BEGIN).unwrap();
+    let (table, after) = rest.split_once(END).unwrap();
+    let wanted = supported::markdown();
+    if table != wanted && std::env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
+        fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
+        return;
+    }
+    assert_eq!(table, wanted, "run this test with INSTA_UPDATE=always");
+}

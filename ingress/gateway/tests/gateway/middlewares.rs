@@ -1,0 +1,180 @@
+//! Tests the middlewares that are slow or need the network: authentication services, custom error pages and password checks.
+
+use http::StatusCode;
+use http_body_util::BodyExt;
+use skep_gateway::feed::{Exposed, Feed, Labels};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::client::{ask, raw, request, tale};
+use crate::stage::Stage;
+use crate::task::{PORT, Task, service};
+
+#[tokio::test]
+async fn another_service_decides_who_may_pass() {
+    let (task, auth) = (Task::new("a").await, Task::new("auth").await);
+    let mut stage = Stage::new(Feed::default()).await;
+    let guarded = |path: &str, port: u16| {
+        let address = format!("http://{}:{port}{path}", auth.backend.address);
+        let labels = [
+            ("traefik.http.routers.web.middlewares", "auth"),
+            ("traefik.http.middlewares.auth.forwardauth.address", &address),
+        ];
+        Feed {
+            services: vec![service(&[&task], &labels)],
+            ..Feed::default()
+        }
+    };
+    for (path, port, status) in [
+        ("/", PORT, StatusCode::OK),
+        ("/status/401", PORT, StatusCode::UNAUTHORIZED),
+        ("/", PORT + 1, StatusCode::INTERNAL_SERVER_ERROR),
+    ] {
+        stage.tell(guarded(path, port)).await;
+        let answer = ask(stage.http(), request("POST", "/")).await;
+        assert_eq!(answer.status(), status, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn errors_have_the_page_of_another_service() {
+    let (task, pages) = (Task::new("a").await, Task::new("pages").await);
+    let labels = [
+        ("traefik.http.routers.web.middlewares", "pages"),
+        ("traefik.http.middlewares.pages.errors.status", "500-599"),
+        ("traefik.http.middlewares.pages.errors.service", "pages"),
+        ("traefik.http.middlewares.pages.errors.query", "/page-{status}"),
+    ];
+    let port = PORT.to_string();
+    let own = [
+        ("traefik.enable", "true"),
+        ("traefik.http.routers.pages.rule", "Host(`pages.test`)"),
+        ("traefik.http.services.pages.loadbalancer.server.port", &port),
+    ];
+    let second = Exposed {
+        id: "pages".to_owned(),
+        name: "pages".to_owned(),
+        labels: Labels::from_iter(own.map(|(name, value)| (name.to_owned(), value.to_owned()))),
+        tasks: vec![pages.backend.clone()],
+        ..Exposed::default()
+    };
+    let feed = |tasks: &[&Task]| Feed {
+        services: vec![service(tasks, &labels), second.clone()],
+        ..Feed::default()
+    };
+    let mut stage = Stage::new(feed(&[&task])).await;
+    let answer = ask(stage.http(), request("GET", "/status/503")).await;
+    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let page = tale(answer).await;
+    assert_eq!(
+        (&page["task"], &page["path"]),
+        (&"pages".into(), &"/page-503".into())
+    );
+    assert_eq!(page["headers"]["host"][0], "web.test");
+    // Others stay.
+    let answer = ask(stage.http(), request("GET", "/status/404")).await;
+    assert_eq!(
+        answer.into_body().collect().await.unwrap().to_bytes(),
+        "of the task"
+    );
+    // Errors of the gateway itself have it, too.
+    let absent = Task::absent("absent");
+    stage.tell(feed(&[&absent])).await;
+    let answer = ask(stage.http(), request("GET", "/")).await;
+    assert_eq!(answer.status(), StatusCode::BAD_GATEWAY);
+    assert_eq!(tale(answer).await["path"], "/page-502");
+}
+
+#[tokio::test]
+async fn passwords_are_asked_for() {
+    let task = Task::new("a").await;
+    // "secret", with a cost that takes some time.
+    let hash = bcrypt::hash("secret", 10).unwrap();
+    let users = format!("user:{hash}");
+    let labels = [
+        ("traefik.http.routers.web.middlewares", "auth"),
+        ("traefik.http.middlewares.auth.basicauth.users", &users[..]),
+    ];
+    let feed = Feed {
+        services: vec![service(&[&task], &labels)],
+        ..Feed::default()
+    };
+    let stage = Stage::new(feed).await;
+    assert_eq!(
+        ask(stage.http(), request("GET", "/")).await.status(),
+        StatusCode::UNAUTHORIZED
+    );
+    for (word, status) in [
+        ("dXNlcjp3cm9uZw==", StatusCode::UNAUTHORIZED),
+        ("dXNlcjpzZWNyZXQ=", StatusCode::OK),
+    ] {
+        let mut request = request("GET", "/");
+        request
+            .headers_mut()
+            .insert("authorization", format!("Basic {word}").parse().unwrap());
+        assert_eq!(ask(stage.http(), request).await.status(), status, "{word}");
+    }
+}
+
+#[tokio::test]
+async fn large_bodies_are_refused_if_the_router_says_so() {
+    let (task, absent) = (Task::new("a").await, Task::absent("absent"));
+    let labels = [
+        ("traefik.http.routers.web.middlewares", "small"),
+        (
+            "traefik.http.middlewares.small.buffering.maxrequestbodybytes",
+            "1000",
+        ),
+    ];
+    let feed = Feed {
+        services: vec![service(&[&task, &absent], &labels)],
+        ..Feed::default()
+    };
+    let stage = Stage::new(feed).await;
+    for (size, status) in [(1000, "200"), (1001, "413")] {
+        let body = "x".repeat(size);
+        let head = "POST / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n";
+        for _ in 0..10 {
+            let known = format!("{head}Content-Length: {size}\r\n\r\n{body}");
+            let chunked = format!("{head}Transfer-Encoding: chunked\r\n\r\n{size:x}\r\n{body}\r\n0\r\n\r\n");
+            for request in [known, chunked] {
+                let answer = raw(stage.http(), &request).await;
+                assert!(
+                    answer.starts_with(&format!("HTTP/1.1 {status}")),
+                    "{size}: {answer}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn large_answers_are_kept_back_if_the_router_says_so() {
+    let chunked = Task::raw("chunked", async |mut stream| {
+        assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+        let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        let parts = format!("{head}3e8\r\n{0}\r\n3e8\r\n{0}\r\n0\r\n\r\n", "x".repeat(1000));
+        stream.write_all(parts.as_bytes()).await.unwrap();
+    });
+    let (task, chunked) = (Task::new("a").await, chunked.await);
+    let labels = [
+        ("traefik.http.routers.web.middlewares", "small"),
+        (
+            "traefik.http.middlewares.small.buffering.maxresponsebodybytes",
+            "1000",
+        ),
+    ];
+    let feed = |task| Feed {
+        services: vec![service(&[task], &labels)],
+        ..Feed::default()
+    };
+    let mut stage = Stage::new(feed(&task)).await;
+    for (method, size, status) in [("GET", 1000, 200), ("GET", 1001, 500), ("HEAD", 1001, 200)] {
+        let answer = ask(stage.http(), request(method, &format!("/text/{size}"))).await;
+        assert_eq!(answer.status(), status, "{method} {size}");
+    }
+    stage.tell(feed(&chunked)).await;
+    let answer = ask(stage.http(), request("GET", "/")).await;
+    // What came with the head is known before the client has anything.
+    let is_refused = answer.status() == StatusCode::INTERNAL_SERVER_ERROR;
+    assert!(is_refused || answer.into_body().collect().await.is_err());
+}

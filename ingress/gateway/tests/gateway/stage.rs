@@ -1,0 +1,300 @@
+//! Starts a gateway and tells it its routes, as the node's agent does.
+
+use std::collections::BTreeMap;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skep_gateway::feed::{Counted, Counts, Feed, Word};
+use skep_gateway::io::{supervisor, worker};
+use skep_sim::free_address;
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixListener;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{mpsc, watch};
+
+const VARIABLE: &str = "SKEP_GATEWAY_STAGE";
+
+/// What the processes of a gateway are told.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Setting {
+    pub folder: PathBuf,
+    pub http: u16,
+    pub https: u16,
+    /// Of one client.
+    pub connections: u32,
+    /// Milliseconds in place of the seconds that a client has.
+    pub patience: Option<u64>,
+    /// In place of the container's limit, in bytes.
+    pub memory: Option<u64>,
+}
+
+pub struct Stage {
+    pub setting: Setting,
+    pub folder: TempDir,
+    supervisor: Child,
+    feed: watch::Sender<Feed>,
+    answers: mpsc::UnboundedReceiver<Value>,
+    /// What all workers reported. Each connection to a worker has a handle of it.
+    counted: Arc<Mutex<Vec<Counted>>>,
+}
+
+impl Setting {
+    pub fn new() -> Setting {
+        let (http, https) = (free_address().port(), free_address().port());
+        Setting {
+            folder: PathBuf::new(),
+            http,
+            https,
+            connections: 1000,
+            patience: None,
+            memory: None,
+        }
+    }
+
+    pub fn inherited() -> Option<Setting> {
+        std::env::var(VARIABLE)
+            .ok()
+            .map(|text| serde_json::from_str(&text).unwrap())
+    }
+
+    pub fn supervisor(&self) -> supervisor::Options {
+        let arguments = ["stage::worker", "--exact", "--ignored", "--nocapture"];
+        supervisor::Options {
+            http: self.http,
+            https: self.https,
+            program: self.folder.join("program"),
+            arguments: arguments.map(Into::into).into(),
+        }
+    }
+
+    pub fn worker(&self) -> worker::Options {
+        let mut times = worker::Times::default();
+        if let Some(patience) = self.patience.map(Duration::from_millis) {
+            (times.head, times.idle, times.stall) = (patience, patience, patience);
+        }
+        worker::Options {
+            feed: self.folder.join("feed.sock"),
+            connections_of_client: self.connections,
+            memory: self.memory,
+            times,
+            ..worker::Options::default()
+        }
+    }
+}
+
+impl Stage {
+    pub async fn new(feed: Feed) -> Stage {
+        Stage::with(Setting::new(), feed).await
+    }
+
+    /// Returns when the gateway works by the feed.
+    pub async fn with(mut setting: Setting, feed: Feed) -> Stage {
+        let folder = tempfile::tempdir().unwrap();
+        setting.folder = folder.path().to_owned();
+        install(folder.path());
+        let listener = UnixListener::bind(folder.path().join("feed.sock")).unwrap();
+        let (feed, told) = watch::channel(feed);
+        let (answer, answers) = mpsc::unbounded_channel();
+        let counted = Arc::new(Mutex::new(Vec::new()));
+        let counters = counted.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (reader, writer) = stream.into_split();
+                tokio::spawn(tell(writer, told.clone()));
+                tokio::spawn(hear(reader, answer.clone(), counters.clone()));
+            }
+        });
+        let supervisor = Command::new(std::env::current_exe().unwrap())
+            .args(["stage::supervisor", "--exact", "--ignored", "--nocapture"])
+            .env(VARIABLE, serde_json::to_string(&setting).unwrap())
+            // As the program `skep` sets it for itself.
+            .env("MALLOC_ARENA_MAX", "2")
+            .stdin(Stdio::null())
+            .stdout(File::create(folder.path().join("stdout")).unwrap())
+            .stderr(File::create(folder.path().join("stderr")).unwrap())
+            .spawn()
+            .unwrap();
+        let mut stage = Stage {
+            setting,
+            folder,
+            supervisor,
+            feed,
+            answers,
+            counted,
+        };
+        assert_eq!(stage.answer().await["applied"], true);
+        stage
+    }
+
+    /// Tells the gateway something new, and gives its answer.
+    pub async fn tell(&mut self, feed: Feed) -> Value {
+        self.feed.send_replace(feed);
+        self.answer().await
+    }
+
+    /// The next answer of any worker.
+    pub async fn answer(&mut self) -> Value {
+        tokio::select! {
+            biased;
+            answer = self.answers.recv() => answer.unwrap(),
+            () = until(|| self.supervisor.try_wait().unwrap().is_some()) => panic!("the gateway has ended"),
+        }
+    }
+
+    pub fn http(&self) -> (&'static str, u16) {
+        ("127.0.0.1", self.setting.http)
+    }
+
+    pub fn https(&self) -> (&'static str, u16) {
+        ("127.0.0.1", self.setting.https)
+    }
+
+    /// Process ids of its workers, oldest first.
+    pub fn workers(&self) -> Vec<Pid> {
+        let supervisor = self.supervisor.id();
+        // Any thread may have started one.
+        let threads = std::fs::read_dir(format!("/proc/{supervisor}/task"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let children = threads.map(|thread| std::fs::read_to_string(thread.path().join("children")));
+        let children: String = children.map(Result::unwrap_or_default).collect();
+        let mut workers: Vec<i32> = children
+            .split_whitespace()
+            .map(|id| id.parse().unwrap())
+            .collect();
+        workers.sort_unstable();
+        workers.into_iter().map(Pid::from_raw).collect()
+    }
+
+    /// What the gateway has written to its standard output: the access log.
+    pub fn output(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("stdout")).unwrap()
+    }
+
+    /// What the gateway has written to its standard error.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default()
+    }
+
+    /// Once the gateway has ended: all requests that it reported, by router.
+    pub async fn counted(&self) -> BTreeMap<String, Counts> {
+        // This one and that for new connections are left.
+        until(|| Arc::strong_count(&self.counted) == 2).await;
+        let mut routers = BTreeMap::<String, Counts>::new();
+        for one in self.counted.lock().drain(..) {
+            routers.entry(one.router).or_default().add(&one.counts);
+        }
+        routers
+    }
+
+    /// Puts another version of the program in place.
+    pub fn upgrade(&self) {
+        install(self.folder.path());
+    }
+
+    /// Asks the gateway to end, as `docker stop` does, and waits for that.
+    pub async fn stop(&mut self) {
+        kill(Pid::from_raw(self.supervisor.id().cast_signed()), Signal::SIGTERM).unwrap();
+        until(|| self.supervisor.try_wait().unwrap().is_some()).await;
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        // Workers end when their supervisor does, but not before their connections.
+        for worker in self.workers() {
+            kill(worker, Signal::SIGKILL).ok();
+        }
+        self.supervisor.kill().ok();
+        self.supervisor.wait().ok();
+        if std::thread::panicking() {
+            eprintln!("{}", self.log());
+        }
+    }
+}
+
+/// Waits for something that has to come.
+pub async fn until(mut is_true: impl FnMut() -> bool) {
+    while !is_true() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// What a gateway runs: this program, by way of a file that a test can replace.
+fn install(folder: &Path) {
+    let (new, program) = (folder.join("new"), folder.join("program"));
+    let own = std::env::current_exe().unwrap();
+    std::fs::write(&new, format!("#!/bin/sh\nexec {} \"$@\"\n", own.display())).unwrap();
+    std::fs::set_permissions(&new, Permissions::from_mode(0o755)).unwrap();
+    std::fs::rename(new, program).unwrap();
+}
+
+async fn tell(mut writer: OwnedWriteHalf, mut feed: watch::Receiver<Feed>) {
+    loop {
+        let message = serde_json::to_vec(&*feed.borrow_and_update()).unwrap();
+        let length = u32::try_from(message.len()).unwrap();
+        let sent = async {
+            writer.write_all(&length.to_be_bytes()).await?;
+            writer.write_all(&message).await
+        };
+        if sent.await.is_err() || feed.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn hear(
+    reader: OwnedReadHalf,
+    answer: mpsc::UnboundedSender<Value>,
+    counted: Arc<Mutex<Vec<Counted>>>,
+) {
+    let mut lines = BufReader::new(reader).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        let word: Word = serde_json::from_str(&line).unwrap();
+        counted.lock().extend(word.counted);
+        if word.applied && answer.send(serde_json::from_str(&line).unwrap()).is_err() {
+            return;
+        }
+    }
+}
+
+#[test]
+#[ignore = "no test: the process that `Stage` starts"]
+fn supervisor() {
+    if let Some(setting) = Setting::inherited() {
+        run(supervisor::supervise(setting.supervisor()));
+    }
+}
+
+#[test]
+#[ignore = "no test: the process that the supervisor starts"]
+fn worker() {
+    if let Some(setting) = Setting::inherited() {
+        run(worker::work(setting.worker()));
+    }
+}
+
+fn run<E: std::fmt::Debug>(process: impl Future<Output = Result<(), E>>) {
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .init();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let ended = runtime.block_on(process);
+    if let Err(error) = &ended {
+        eprintln!("{error:?}");
+    }
+    // Threads of a worker go on.
+    std::process::exit(i32::from(ended.is_err()));
+}

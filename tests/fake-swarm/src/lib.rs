@@ -1,0 +1,291 @@
+//! A small swarm in memory for the fuzzers. Each change takes the way that it takes on a manager: it is checked, encoded, decoded and
+//! applied. Then the planners run, and the nodes do what they are told.
+
+pub mod invariants;
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use skep_fuzz::reach;
+use skep_model::*;
+use skep_orchestrator::assign::assign;
+use skep_orchestrator::failures::FailureMemory;
+use skep_orchestrator::plan::{Rest, plan};
+use skep_orchestrator::state::{ClusterState, has_ended, is_assigned};
+use skep_orchestrator::{check, level};
+
+/// The same id as the manager of the API's tests has.
+pub const MANAGER: &str = "node1aaaaaaaaaaaaaaaaaaaa";
+pub const WORKER: &str = "node2aaaaaaaaaaaaaaaaaaaa";
+pub const SECOND: Nanos = 1_000_000_000;
+/// The planners get this many rounds after a change. A long update does not finish in them.
+const ROUNDS: usize = 6;
+/// No more tasks are created once the swarm has this many, because each input must be quick.
+const TASKS: usize = 12;
+
+#[derive(Clone)]
+pub struct World {
+    pub state: ClusterState,
+    pub now: Timestamp,
+    /// Changes reach the log without `check::change`. This is the planted bug of the API's fuzzer.
+    pub skips_checks: bool,
+    failures: FailureMemory,
+    ids: u32,
+}
+
+impl World {
+    /// A manager and a worker with the network `app`, the secret `key`, the config `conf`, and two tasks of the service `web`.
+    pub fn new() -> World {
+        let mut world = World {
+            state: ClusterState::default(),
+            now: 1_795_507_200 * SECOND,
+            skips_checks: false,
+            failures: FailureMemory::default(),
+            ids: 0,
+        };
+        for change in first_changes() {
+            assert_eq!(world.commit(change).refused, None);
+        }
+        world
+    }
+
+    /// Applies a change, and lets the swarm act on it.
+    pub fn commit(&mut self, change: Change) -> Applied {
+        let applied = self.apply(change);
+        if applied.refused.is_none() {
+            self.settle();
+        }
+        applied
+    }
+
+    /// Applies a change, and does nothing else.
+    pub fn apply(&mut self, change: Change) -> Applied {
+        let checked = if self.skips_checks {
+            Ok(())
+        } else {
+            check::change(&change)
+        };
+        if let Err(refused) = checked.and_then(|()| level::check(&self.state, &change)) {
+            reach("refused by a check");
+            let refused = Some(refused);
+            return Applied {
+                refused,
+                ..Applied::default()
+            };
+        }
+        self.now += SECOND / 1000;
+        let (now, change) = (self.now, Some(change));
+        let entry = Command {
+            now,
+            change,
+            ticket: None,
+        }
+        .encode_to_vec();
+        let command = Command::decode(&*entry).expect("every manager can read the entry");
+        let before = self.state.clone();
+        let applied = self.state.apply(before.index + 1, &command);
+        if applied.refused.is_some() {
+            reach("refused by apply");
+            let index = self.state.index;
+            assert!(
+                self.state == ClusterState { index, ..before },
+                "a refused command has changed the state"
+            );
+        }
+        invariants::check_demand(&self.state);
+        applied
+    }
+
+    /// Takes the swarm through its later life, so that a stored value shows its harm: tasks fail, time passes, networks are created,
+    /// and a node dies.
+    pub fn age(&mut self) {
+        self.settle();
+        invariants::check(&self.state, self.now);
+        self.report(|task| (!has_ended(task)).then_some(TaskState::Failed));
+        self.now += 3600 * SECOND;
+        self.commit(network("later", true));
+        self.commit(Change::ReportNode(ReportNode {
+            id: WORKER.to_string(),
+            state: Some(NodeState::Down as i32),
+            ..ReportNode::default()
+        }));
+        invariants::check(&self.state, self.now);
+    }
+
+    pub fn settle(&mut self) {
+        for _ in 0..ROUNDS {
+            self.failures.observe(&self.state, self.now);
+            let ids = &mut self.ids;
+            let mut new_id = || {
+                *ids += 1;
+                format!("task{ids}")
+            };
+            let mut plan = plan(
+                &self.state,
+                self.now,
+                &mut new_id,
+                &self.failures,
+                &Rest::default(),
+            );
+            let is_crowded = plan.steps.len() > 4 * TASKS;
+            let mut room = TASKS.saturating_sub(self.state.tasks.len());
+            plan.steps.retain(|step| {
+                let creates = matches!(step.action, Some(TaskAction::Create(_)));
+                let is_kept = !creates || room > 0;
+                room = room.saturating_sub(usize::from(creates));
+                is_kept
+            });
+            let index = self.state.index;
+            for change in plan.changes() {
+                self.apply(change);
+            }
+            self.obey();
+            if self.state.index == index || is_crowded {
+                return;
+            }
+        }
+    }
+
+    /// Each node reports that its tasks have the state that its assignments ask for.
+    fn obey(&mut self) {
+        self.report(|task| {
+            let goal = match task.desired_state() {
+                TaskState::Ready => TaskState::Ready,
+                TaskState::Running | TaskState::Complete => TaskState::Running,
+                _ => TaskState::Shutdown,
+            };
+            (task.status.state() < goal).then_some(goal)
+        });
+    }
+
+    fn report(&mut self, next: impl Fn(&Task) -> Option<TaskState>) {
+        for node_id in [MANAGER, WORKER].map(String::from) {
+            let own = self
+                .state
+                .tasks
+                .values()
+                .filter(|task| task.node_id == node_id && is_assigned(task));
+            let reports = Vec::from_iter(own.filter_map(|task| {
+                let status = TaskStatus {
+                    state: next(task)? as i32,
+                    timestamp: self.now,
+                    ..TaskStatus::default()
+                };
+                let task_id = task.id.clone();
+                Some(TaskReport { task_id, status })
+            }));
+            if !reports.is_empty() && self.state.may_run(&node_id) {
+                self.apply(Change::ReportTasks(ReportTasks { node_id, reports }));
+            }
+        }
+    }
+
+    /// What the node is told.
+    pub fn items(&self, node_id: &str) -> Items {
+        assign(&self.state, node_id, &BTreeSet::new())
+    }
+}
+
+pub fn description(hostname: &str) -> NodeDescription {
+    let gpu = |name: Option<&str>, kind: &str, amount| GenericResource {
+        kind: kind.to_string(),
+        name: name.map(String::from),
+        amount,
+    };
+    NodeDescription {
+        hostname: hostname.to_string(),
+        platform: Some(Platform {
+            architecture: "x86_64".to_string(),
+            os: "linux".to_string(),
+        }),
+        nano_cpus: 4 * SECOND,
+        memory: 4 << 30,
+        engine_version: "28.0.1".to_string(),
+        engine_labels: [("disk".to_string(), "ssd".to_string())].into(),
+        generic: vec![gpu(None, "SSD", 8), gpu(Some("a"), "GPU", 0)],
+        mtu: 1500,
+        local_networks: vec!["172.17.0.0/16".to_string()],
+        ..NodeDescription::default()
+    }
+}
+
+fn node(id: &str, hostname: &str, address: &str) -> Node {
+    Node {
+        id: id.to_string(),
+        address: address.to_string(),
+        data_path_address: address.to_string(),
+        description: Some(description(hostname)),
+        state: NodeState::Ready as i32,
+        had_session: true,
+        newest_level: level::NEWEST,
+        ..Node::default()
+    }
+}
+
+pub fn network(name: &str, ipv6: bool) -> Change {
+    let spec = NetworkSpec {
+        name: name.to_string(),
+        driver: "overlay".to_string(),
+        attachable: true,
+        ipv6,
+        ..NetworkSpec::default()
+    };
+    let id = format!("id-{name}");
+    Change::CreateNetwork(CreateNetwork { id, spec })
+}
+
+/// Two replicas with reservations and a published port, on the network `app`.
+pub fn service_spec(name: &str) -> ServiceSpec {
+    let spec = serde_json::json!({
+        "Name": name,
+        "TaskTemplate": {
+            "ContainerSpec": {"Image": "busybox"},
+            "Resources": {"Reservations": {
+                "NanoCPUs": SECOND / 10,
+                "MemoryBytes": 8 << 20,
+                "GenericResources": [{"DiscreteResourceSpec": {"Kind": "SSD", "Value": 1}}],
+            }},
+            "RestartPolicy": {"Condition": "any", "Delay": 1, "MaxAttempts": 3, "Window": SECOND},
+            "Networks": [{"Target": "id-app"}],
+        },
+        "Mode": {"Replicated": {"Replicas": 2}},
+        "EndpointSpec": {"Ports": [{"Protocol": "tcp", "TargetPort": 80}]},
+    });
+    serde_json::from_value(spec).unwrap()
+}
+
+fn first_changes() -> Vec<Change> {
+    let mut manager = node(MANAGER, "one", "192.0.2.1");
+    manager.spec.role = Role::Manager as i32;
+    manager.manager_address = "192.0.2.1:2377".to_string();
+    let cluster = Cluster {
+        id: "cluster".to_string(),
+        level: level::NEWEST,
+        mesh_seed: 7,
+        ..Cluster::default()
+    };
+    let payload = |kind: PayloadKind, name: &str| {
+        let spec = serde_json::from_value(serde_json::json!({"Name": name, "Data": "YQ=="}));
+        let (id, kind, spec) = (format!("id-{name}"), kind as i32, spec.unwrap());
+        Change::CreatePayload(CreatePayload { id, kind, spec })
+    };
+    let (id, spec) = ("id-web".to_string(), service_spec("web"));
+    vec![
+        Change::InitCluster(
+            InitCluster {
+                cluster,
+                node: manager,
+                ingress_network_id: "id-ingress".to_string(),
+                ingress_subnet: String::new(),
+            }
+            .into(),
+        ),
+        Change::CreateNode(CreateNode {
+            node: node(WORKER, "two", "192.0.2.2"),
+        }),
+        network("app", false),
+        payload(PayloadKind::Secret, "key"),
+        payload(PayloadKind::Config, "conf"),
+        Change::CreateService(CreateService { id, spec }),
+    ]
+}
