@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use skep_model::Timestamp;
+use skep_cipher::Cipher;
 use zeroize::Zeroizing;
 
-use crate::cipher::Cipher;
 use crate::snapshot::{self, SnapshotError};
 use crate::state::ClusterState;
 

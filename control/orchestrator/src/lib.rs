@@ -16,7 +16,6 @@ pub mod assign;
 pub mod awaited;
 pub mod backup;
 pub mod check;
-pub mod cipher;
 pub mod clock;
 pub mod constraint;
 pub mod cron;

@@ -11,7 +11,7 @@ use crate::step;
 
 /// The crates of the product, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
-    &["skep-common", "skep-ebpf-common", "skep-model"],
+    &["skep-cipher", "skep-common", "skep-ebpf-common", "skep-model"],
     &[
         "skep-dns",
         "skep-ebpf-loader",

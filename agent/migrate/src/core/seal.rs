@@ -3,13 +3,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE};
-use cbc::cipher::BlockModeDecrypt;
 use cbc::cipher::block_padding::Pkcs7;
-use poly1305::Poly1305;
-use poly1305::universal_hash::KeyInit;
+use cbc::cipher::{BlockModeDecrypt, KeyIvInit};
+use crypto_secretbox::aead::Aead;
+use crypto_secretbox::{KeyInit, XSalsa20Poly1305};
 use ring::hmac;
-use salsa20::XSalsa20;
-use salsa20::cipher::{KeyIvInit, StreamCipher};
 use zeroize::Zeroizing;
 
 use super::wire::Message;
@@ -109,22 +107,10 @@ fn key(bytes: &[u8]) -> Option<Key> {
     bytes.try_into().ok().map(Zeroizing::new)
 }
 
-/// NaCl's `crypto_secretbox_open`: the first 32 bytes of the XSalsa20 stream are the key of a Poly1305 tag, which precedes the text.
-/// The tag is compared in variable time, because only local files are opened.
 fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let (tag, text) = sealed.split_first_chunk::<16>()?;
-    let mut stream = XSalsa20::new_from_slices(key.as_slice(), nonce).ok()?;
-    let mut tag_key = Zeroizing::new([0; 32]);
-    stream.apply_keystream(tag_key.as_mut_slice());
-    let expected = Poly1305::new_from_slice(tag_key.as_slice())
-        .ok()?
-        .compute_unpadded(text);
-    if expected[..] != tag[..] {
-        return None;
-    }
-    let mut plain = Zeroizing::new(text.to_vec());
-    stream.apply_keystream(&mut plain);
-    Some(plain)
+    let nonce: [u8; 24] = nonce.try_into().ok()?;
+    let cipher = XSalsa20Poly1305::new((&**key).into());
+    cipher.decrypt(&nonce.into(), sealed).ok().map(Zeroizing::new)
 }
 
 /// Opens a Fernet token, with which a swarm in FIPS mode seals its records (github.com/fernet/spec). The token is base64 of a version,

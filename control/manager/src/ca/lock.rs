@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use ring::digest::{Context, SHA256};
-use skep_orchestrator::cipher::Cipher;
+use skep_cipher::Cipher;
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "SWMKEY-1-";

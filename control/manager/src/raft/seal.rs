@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use prost::Message;
 use skep_common::disk;
-use skep_orchestrator::cipher::Cipher;
+use skep_cipher::Cipher;
 use zeroize::Zeroizing;
 
 use crate::ca::UnlockKey;
