@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_common::http::speak;
@@ -87,12 +88,8 @@ fn agent() -> anyhow::Result<PathBuf> {
 
 /// A word as a segment of a path.
 pub fn escape(word: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    let escaped = word.bytes().map(|byte| match byte {
-        byte if plain(byte) => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    });
-    escaped.collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(word, ESCAPED).to_string()
 }
 
 fn socket(docker_host: Option<&str>, configured: Option<PathBuf>) -> anyhow::Result<PathBuf> {

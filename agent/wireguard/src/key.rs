@@ -41,7 +41,7 @@ impl fmt::Debug for PrivateKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::text::{from_hex, to_hex};
+    use crate::core::text::from_hex;
 
     /// RFC 7748, section 6.1: Bob's keys.
     #[test]
@@ -49,7 +49,7 @@ mod tests {
         let private = "5dab087e624a8a4b79e17f8b83800ee66f3bb1292618b6fd1c2f8b27ff88e0eb";
         let key = PrivateKey::new(from_hex(private).expect("a key"));
         let public = "de9edb7d7b7dc1b4d35b61c2ece435373f8343c85b78674dadfc7e146f882b4f";
-        assert_eq!(to_hex(&key.public()), public);
+        assert_eq!(hex::encode(key.public()), public);
         // Devices show it with the fixed bits set.
         assert_eq!(PrivateKey::new(*key.bytes()), key);
         assert!(!format!("{key:?}").contains("5d"));

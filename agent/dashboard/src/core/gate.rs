@@ -1,6 +1,7 @@
 //! The allow list of API requests that the live page may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
 //! secrets, `exec` and the files of containers.
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::update::Order;
@@ -84,12 +85,7 @@ fn of_the_swarm(query: &str) -> String {
 }
 
 fn escape(value: &Value) -> String {
-    let text = value.to_string();
-    let escaped = text.bytes().map(|byte| match byte {
-        byte if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    });
-    escaped.collect()
+    utf8_percent_encode(&value.to_string(), NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]

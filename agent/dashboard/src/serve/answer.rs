@@ -105,11 +105,7 @@ fn refusal(status: StatusCode, message: impl ToString) -> Refused {
 fn file(path: &str, headers: &HeaderMap) -> Answer {
     let page = page(path).ok_or_else(|| refusal(StatusCode::NOT_FOUND, "page not found"))?;
     let digest = digest::digest(&digest::SHA256, page.content);
-    let tag: String = digest.as_ref()[..8]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    let tag = format!("\"{tag}\"");
+    let tag = format!("\"{}\"", hex::encode(&digest.as_ref()[..8]));
     let is_known = headers
         .get(IF_NONE_MATCH)
         .is_some_and(|known| known.as_bytes() == tag.as_bytes());

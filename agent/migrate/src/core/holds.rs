@@ -53,7 +53,7 @@ impl Hold {
             .map(String::as_str)
             .collect();
         let digest = digest(&SHA256, content.join(" ").as_bytes());
-        String::from_iter(digest.as_ref()[..6].iter().map(|byte| format!("{byte:02x}")))
+        hex::encode(&digest.as_ref()[..6])
     }
 
     /// One line for each volume or image whose user is known.

@@ -36,11 +36,7 @@ impl Scratch {
 
     /// For a backup that is restored before a task starts.
     pub fn of_volume(state_dir: &Path, volume: &str) -> Scratch {
-        let hash: String = digest(volume)
-            .iter()
-            .take(16)
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let hash = hex::encode(&digest(volume)[..16]);
         Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"))
     }
 

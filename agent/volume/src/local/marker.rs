@@ -65,11 +65,7 @@ pub fn remove(volume: &str, live: &Path) -> Result<(), FileError> {
 /// Lets [`all`] find the marker of a labelled folder.
 pub fn index_folder(data_root: &Path, folder: &str) -> Result<(), FileError> {
     let _writing = WRITING.lock();
-    let hash: String = digest(folder)
-        .iter()
-        .take(16)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = hex::encode(&digest(folder)[..16]);
     let entry = data_root.join(FOLDER_INDEX).join(hash);
     let written = disk::make_folder(&data_root.join(FOLDER_INDEX));
     written

@@ -15,17 +15,17 @@ pub fn set(change: &Change) -> String {
     let mut text = "set=1\n".to_string();
     let mut line = |key: &str, value: &dyn Display| text.push_str(&format!("{key}={value}\n"));
     if let Some(key) = &change.private_key {
-        line("private_key", &to_hex(key.bytes()));
+        line("private_key", &hex::encode(key.bytes()));
     }
     if let Some(port) = change.port {
         line("listen_port", &port);
     }
     for key in &change.remove {
-        line("public_key", &to_hex(key));
+        line("public_key", &hex::encode(key));
         line("remove", &true);
     }
     for (key, peer) in &change.put {
-        line("public_key", &to_hex(key));
+        line("public_key", &hex::encode(key));
         line("endpoint", &peer.endpoint);
         line("persistent_keepalive_interval", &KEEPALIVE_S);
         line("replace_allowed_ips", &true);
@@ -82,17 +82,8 @@ pub fn read(answer: &str) -> Seen {
     seen
 }
 
-pub fn to_hex(bytes: &Bytes) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 pub fn from_hex(text: &str) -> Option<Bytes> {
-    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
-    let bytes: Vec<u8> = digits?
-        .chunks(2)
-        .map(|pair| pair.iter().fold(0, |byte, d| byte << 4 | d))
-        .collect();
-    bytes.try_into().ok().filter(|_| text.len() == 64)
+    hex::FromHex::from_hex(text).ok()
 }
 
 #[cfg(test)]
@@ -152,7 +143,7 @@ mod tests {
     #[test]
     fn keys_in_hexadecimal() {
         assert_eq!(from_hex(&key(0xaf)), Some([0xaf; 32]));
-        assert_eq!(from_hex(&to_hex(&[0x5e; 32])), Some([0x5e; 32]));
+        assert_eq!(from_hex(&hex::encode([0x5e; 32])), Some([0x5e; 32]));
         for bad in ["", "af", &"g".repeat(64), &"a".repeat(63), &"a".repeat(66)] {
             assert_eq!(from_hex(bad), None, "{bad}");
         }

@@ -21,11 +21,6 @@ pub fn root_digest(root_pem: &str) -> [u8; 32] {
     bytes
 }
 
-/// Lower-case hex, as Swarm shows fingerprints.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// A token for the root certificate with a secret made from 16 random bytes.
 pub fn make(root_pem: &str, random: [u8; 16]) -> String {
     format!(

@@ -11,7 +11,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::error::JoinError;
-use crate::ca::token::{self, hex};
+use crate::ca::token;
 use crate::clock::Clock;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, described, timely};
 use crate::rpc::tls::{self, TlsError};
@@ -54,7 +54,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     };
     if token::root_digest(&root_pem) != digest {
         return Err(JoinError::Fingerprint {
-            expected: hex(&digest),
+            expected: hex::encode(digest),
         });
     }
     Ok(root_pem)

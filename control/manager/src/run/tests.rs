@@ -385,7 +385,7 @@ async fn tokens_and_fingerprints_are_checked() {
     assert!(matches!(joined, Err(JoinError::InvalidToken)));
     let other_root = token::make("another root", [7; 16]);
     let (_, _, joined) = node.join_as(&other_root).await;
-    let expected = token::hex(&token::root_digest("another root"));
+    let expected = hex::encode(token::root_digest("another root"));
     assert_eq!(
         joined.err().unwrap().to_string(),
         format!("remote CA does not match fingerprint. Expected: {expected}")

@@ -6,6 +6,8 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use super::value::{MAX_OUTPUT, Value};
 
 /// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
@@ -217,15 +219,12 @@ fn js(c: char) -> Option<String> {
 }
 
 fn url_query(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b' ' => out.push('+'),
-            b if b.is_ascii_alphanumeric() || b"-._~".contains(&b) => out.push(b as char),
-            b => out.push_str(&format!("%{b:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string().replace("%20", "+")
 }
 
 /// Implements Go's `printf` for strings, numbers and booleans. Supports the flags `-` and `0`, a width, and a string precision.
@@ -282,7 +281,7 @@ fn formatted(verb: char, value: &Value, precision: Option<&str>) -> String {
             None => text.clone(),
         },
         ('q', Value::Text(text)) => format!("{text:?}"),
-        ('x', Value::Text(text)) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
+        ('x', Value::Text(text)) => hex::encode(text),
         ('d', Value::Number(number)) => number.to_string(),
         ('x', Value::Number(number)) => format!("{number:x}"),
         ('t', Value::Bool(on)) => on.to_string(),

@@ -94,9 +94,7 @@ fn stamp(object: &[u8], settings: &str) -> String {
     let mut hash = Context::new(&SHA256);
     hash.update(object);
     hash.update(settings.as_bytes());
-    let hash = hash.finish();
-    let digits = hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}"));
-    format!("{STAMP}{}", digits.collect::<String>())
+    format!("{STAMP}{}", hex::encode(&hash.finish().as_ref()[..16]))
 }
 
 fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, FileError> {

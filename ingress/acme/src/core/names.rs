@@ -31,10 +31,7 @@ pub fn from_title(title: &str) -> Names {
 /// The name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Different `content` gives a different name.
 pub fn stored_as(kind: &str, what: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
-    let mark: String = digest(&SHA256, content).as_ref()[..4]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let mark = hex::encode(&digest(&SHA256, content).as_ref()[..4]);
     let what: String = what.chars().filter(is_allowed).take(LONGEST).collect();
     format!("{kind}-{}-{mark}", what.trim_matches(['.', '-']))
 }

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 
 use http::uri::PathAndQuery;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// The path of one request, as rules see it.
 #[derive(Debug)]
@@ -109,18 +110,20 @@ pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 
 /// `path`, which may hold any characters, with another request's query.
 pub fn with_query(path: &str, query: Option<&str>) -> Option<PathAndQuery> {
+    // `%` is not in this set, because parts of the path may be encoded already.
+    const ESCAPED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'"')
+        .add(b'#')
+        .add(b'<')
+        .add(b'>')
+        .add(b'?')
+        .add(b'`');
     let mut text = String::with_capacity(path.len() + 1 + query.map_or(0, |query| query.len() + 1));
     if !path.starts_with('/') {
         text.push('/');
     }
-    for byte in path.bytes() {
-        // What a path may hold, and the `%` of what is encoded already.
-        if is_unreserved(byte) || b"%!$&'()*+,;=:@/[]{}|\\^".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-    }
+    text.extend(utf8_percent_encode(path, ESCAPED));
     if let Some(query) = query {
         text.push('?');
         text.push_str(query);

@@ -31,7 +31,7 @@ impl Line {
             }
             if line.refuses(byte) {
                 encoded.extend_from_slice(&bytes[copied..at]);
-                encoded.extend_from_slice(format!("%{byte:02X}").as_bytes());
+                encoded.extend_from_slice(percent_encoding::percent_encode_byte(byte).as_bytes());
                 copied = at + 1;
             }
             line = line.next(byte);

@@ -1,7 +1,6 @@
 //! Chooses the task for the next request. For each task behind the gateway, tracks the open requests and the refused connections.
 
 use std::collections::HashMap;
-use std::fmt::Write;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -157,11 +156,7 @@ impl Tasks {
 impl Task {
     fn new(id: &str, group: u64) -> Task {
         let hash = digest(&SHA256, id.as_bytes());
-        let mut cookie = String::new();
-        for byte in &hash.as_ref()[..8] {
-            // Writing to a string cannot fail.
-            write!(cookie, "{byte:02x}").ok();
-        }
+        let cookie = hex::encode(&hash.as_ref()[..8]);
         let (open, pause_ends) = (AtomicU32::new(0), AtomicU64::new(0));
         Task {
             id: id.to_owned(),

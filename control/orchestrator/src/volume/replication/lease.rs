@@ -85,10 +85,7 @@ pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, of: &VolumeMove
 
 /// The key for the messages between the lease's node and one witness.
 pub fn key_for(terms: &LeaseTerms, witness_id: &str) -> String {
-    digest(&format!("{}/{witness_id}", terms.key))
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(digest(&format!("{}/{witness_id}", terms.key)))
 }
 
 /// `None`: the present epoch is still right.

@@ -156,7 +156,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
         // The default name is a hash of the service's name, so that services behind one host have different cookies.
         "" => {
             let hash = Sha1::digest(service.as_bytes());
-            format!("_{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2])
+            format!("_{}", hex::encode(&hash[..3]))
         }
         name if name.contains([' ', '=', ',', '"']) => {
             return Err(format!("`{name}` is no name of a cookie"));
