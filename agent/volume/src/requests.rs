@@ -35,6 +35,7 @@ pub struct RepositoryConfig {
     pub region: String,
     pub key_id: String,
     pub secret_key: String,
+    pub session_token: String,
     pub roots: String,
 }
 
@@ -308,6 +309,7 @@ fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryIt
         region: config.region,
         key_id: config.key_id,
         secret_key: config.secret_key,
+        session_token: config.session_token,
         roots: config.roots,
         master_key,
     }

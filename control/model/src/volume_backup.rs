@@ -25,6 +25,7 @@ pub struct RepositoryItem {
     pub endpoint: String,
     #[prost(string, tag = "3")]
     pub region: String,
+    /// If empty, each host uses the role of its EC2 instance.
     #[prost(string, tag = "4")]
     pub key_id: String,
     #[prost(string, tag = "5")]
@@ -35,6 +36,9 @@ pub struct RepositoryItem {
     /// The key that encrypts the repository, as `restic cat masterkey` prints it. The swarm does not store the password.
     #[prost(string, tag = "7")]
     pub master_key: String,
+    /// Empty unless the S3 key is temporary.
+    #[prost(string, tag = "8")]
+    pub session_token: String,
 }
 
 impl fmt::Debug for RepositoryItem {

@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use skep_model::Timestamp;
 use skep_cipher::Cipher;
+use skep_model::Timestamp;
 use zeroize::Zeroizing;
 
 use crate::snapshot::{self, SnapshotError};

@@ -213,6 +213,14 @@ pub const NEEDS: &[Need] = &[
         is_there: || in_path("restic"),
     },
     Need {
+        purpose: Purpose::Tests,
+        what: "SeaweedFS",
+        why: "the S3 server that backups are tested against",
+        source: Source::Other("micromamba, a few seconds", install_seaweedfs),
+        // A missing micromamba must not block all other tests. The S3 test then fails and says what to do.
+        is_there: || seaweedfs() || !in_path("micromamba"),
+    },
+    Need {
         purpose: Purpose::Benches,
         what: "bpftool",
         why: "reads the run times of the eBPF programs",

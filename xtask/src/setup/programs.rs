@@ -5,13 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use skep_tests::command;
+use skep_tests::{command, target_dir};
 
 use crate::architecture::Architecture;
 use crate::bpf_toolchain::{Compiler, LLVM, check_linker};
 use crate::step;
 
 const BPF_LINKER: &str = "0.12.0";
+const SEAWEEDFS: &str = "seaweedfs=4.18";
 pub const CARGO_DEB: &str = "3.8.0";
 pub const CARGO_DENY: &str = "0.20.2";
 pub const CARGO_NEXTEST: &str = "0.9.143";
@@ -55,6 +56,25 @@ pub fn install_arm64_library() -> Result<()> {
     let mut rustup = Command::new("rustup");
     rustup.args(["target", "add", &Architecture::Arm64.rust()]);
     step::quiet("download the standard library", &mut rustup)
+}
+
+/// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
+pub fn install_seaweedfs() -> Result<()> {
+    let mut micromamba = Command::new("micromamba");
+    micromamba.args([
+        "create",
+        "--yes",
+        "--override-channels",
+        "--channel",
+        "conda-forge",
+        SEAWEEDFS,
+    ]);
+    micromamba.arg("--prefix").arg(target_dir().join("seaweedfs"));
+    step::quiet("download SeaweedFS", &mut micromamba)
+}
+
+pub fn seaweedfs() -> bool {
+    target_dir().join("seaweedfs/bin/weed").exists()
 }
 
 pub fn arm64_library() -> bool {

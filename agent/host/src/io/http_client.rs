@@ -1,113 +1,63 @@
 //! Sends HTTP requests to servers outside the swarm, such as Let's Encrypt. Chooses the trusted root certificates, sets the timeout,
 //! and reads `Retry-After`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::{Body, Incoming};
-use hyper::header::{HeaderMap, HeaderValue, RETRY_AFTER, USER_AGENT};
-use hyper::{Request, Response};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::time::timeout;
+
+use crate::causes::chain;
 
 /// ACME servers ask clients to name themselves (RFC 8555, 6.1).
 const NAME: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, thiserror::Error)]
 pub enum WebError {
-    #[error("read the roots that the server's certificate is to be checked with")]
-    Roots(#[source] rustls::pki_types::pem::Error),
     #[error("there is no certificate in PEM among the roots for the server")]
     NoRoots,
-    #[error("use the roots for the server")]
-    Tls(#[from] rustls::Error),
-    #[error("read this host's root certificates")]
-    Host(#[source] std::io::Error),
     #[error("no answer within {} s", .0.as_secs())]
-    Late(Duration),
-    #[error(transparent)]
-    Client(#[from] hyper_util::client::legacy::Error),
+    Timeout(Duration),
+    #[error("{}", causes(.0))]
+    Client(reqwest::Error),
 }
 
-/// Which addresses are allowed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Schemes {
-    Https,
-    HttpAndHttps,
-}
-
-/// A client for requests with bodies of the type `B`. Clones are the same client.
-pub struct Web<B> {
-    client: Client<HttpsConnector<HttpConnector>, B>,
-    deadline: Duration,
-}
-
-/// Bodies need not be clones.
-impl<B> Clone for Web<B> {
-    fn clone(&self) -> Web<B> {
-        Web {
-            client: self.client.clone(),
-            deadline: self.deadline,
-        }
+impl From<reqwest::Error> for WebError {
+    /// Drops the URL, because the URLs of webhooks and of S3 requests contain secrets.
+    fn from(error: reqwest::Error) -> WebError {
+        WebError::Client(error.without_url())
     }
 }
 
-impl<B> Web<B>
-where
-    B: Body + Send + Unpin + 'static,
-    B::Data: Send,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    /// `roots`: in PEM, in place of those of this host. `deadline`: for the head of an answer.
-    ///
-    /// # Errors
-    /// If there are no roots to check a server with.
-    pub fn new(roots: Option<&[u8]>, schemes: Schemes, deadline: Duration) -> Result<Web<B>, WebError> {
-        let builder = HttpsConnectorBuilder::new();
-        let builder = match roots {
-            None => builder
-                .with_provider_and_platform_verifier(default_provider())
-                .map_err(WebError::Host)?,
-            Some(pem) => builder.with_tls_config(trusting(pem)?),
-        };
-        let builder = match schemes {
-            Schemes::Https => builder.https_only(),
-            Schemes::HttpAndHttps => builder.https_or_http(),
-        };
-        Ok(Web {
-            client: Client::builder(TokioExecutor::new()).build(builder.enable_http1().build()),
-            deadline,
-        })
-    }
+/// Leaves out reqwest's own message, such as "error sending request", which only repeats the context.
+fn causes(error: &reqwest::Error) -> String {
+    chain(std::error::Error::source(error).unwrap_or(error))
+}
 
-    /// # Errors
-    /// If the server cannot be reached, or does not answer in time.
-    pub async fn send(&self, mut request: Request<B>) -> Result<Response<Incoming>, WebError> {
-        let headers = request.headers_mut();
-        headers.insert(USER_AGENT, HeaderValue::from_static(NAME));
-        let answer = timeout(self.deadline, self.client.request(request)).await;
-        Ok(answer.map_err(|_| WebError::Late(self.deadline))??)
+/// Prepares a client that follows no redirects, and uses the proxies in `HTTPS_PROXY` and `HTTP_PROXY`.
+/// `roots` is in PEM, and replaces the host's root certificates.
+///
+/// # Errors
+/// If `roots` has no valid certificate.
+pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, WebError> {
+    // reqwest panics without a default provider. This call fails only if one is installed already.
+    default_provider().install_default().ok();
+    let builder = Client::builder().user_agent(NAME).redirect(Policy::none());
+    match roots.map(Certificate::from_pem_bundle).transpose()? {
+        None => Ok(builder),
+        Some(roots) if roots.is_empty() => Err(WebError::NoRoots),
+        Some(roots) => Ok(builder.tls_certs_only(roots)),
     }
 }
 
-fn trusting(pem: &[u8]) -> Result<ClientConfig, WebError> {
-    let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(pem) {
-        roots.add(root.map_err(WebError::Roots)?)?;
-    }
-    if roots.is_empty() {
-        return Err(WebError::NoRoots);
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let config = config.with_safe_default_protocol_versions()?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+/// Sends a request, and waits at most `timeout` for the head of the response.
+///
+/// # Errors
+/// If the server cannot be reached, or does not respond in time.
+pub async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response, WebError> {
+    let response = tokio::time::timeout(timeout, request.send()).await;
+    Ok(response.map_err(|_| WebError::Timeout(timeout))??)
 }
 
 /// Unix seconds before which the server wants no other try, if it says so. `now`: Unix seconds.
@@ -128,9 +78,6 @@ fn moment(text: &str, now: i64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use http_body_util::Full;
-
     use super::*;
 
     #[test]
@@ -142,7 +89,15 @@ mod tests {
 
     #[test]
     fn a_server_needs_a_root() {
-        let made = Web::<Full<Bytes>>::new(Some(b"no PEM"), Schemes::Https, Duration::ZERO);
-        assert!(matches!(made, Err(WebError::NoRoots)));
+        assert!(matches!(client(Some(b"no PEM")), Err(WebError::NoRoots)));
+    }
+
+    #[tokio::test]
+    async fn an_error_names_the_cause_but_not_the_url() {
+        let client = client(None).unwrap().no_proxy().build().unwrap();
+        let request = client.get(format!("http://{}/secret", skep_sim::free_address()));
+        let error = chain(&send(request, Duration::from_secs(30)).await.unwrap_err());
+        assert!(error.ends_with("connection refused"), "{error}");
+        assert!(!error.contains("secret"), "{error}");
     }
 }

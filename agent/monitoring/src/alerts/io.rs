@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Request, StatusCode, Uri};
+use http::header::CONTENT_TYPE;
+use http::{StatusCode, Uri};
+use http_body_util::{BodyExt, Limited};
 use serde::Serialize;
-use skep_host::io::http_client::{Schemes, Web, WebError};
+use skep_host::io::http_client::{self, WebError};
 use tokio::time::timeout;
 
 use crate::alerts::core::message::Message;
@@ -27,8 +26,6 @@ const PIECE: usize = 8;
 pub enum PostError {
     #[error(transparent)]
     Web(#[from] WebError),
-    #[error("make the request")]
-    Request(#[from] hyper::http::Error),
     #[error("make the message")]
     Message(#[from] serde_json::Error),
     #[error("it answered {status}{}", colon(.text))]
@@ -52,16 +49,15 @@ pub struct Taken {
 /// # Errors
 /// If the server cannot be reached, or answers anything but success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostError> {
-    let mut request = Request::post(&webhook.url).header(CONTENT_TYPE, "application/json");
-    if let Some(token) = &webhook.token {
-        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
-    }
-    let request = request.body(Full::new(Bytes::from(serde_json::to_vec(message)?)))?;
     // A new client each time: months may pass between two alerts.
-    let web: Web<Full<Bytes>> = Web::new(None, Schemes::HttpAndHttps, DEADLINE)?;
-    let answer = web.send(request).await?;
+    let client = http_client::client(None)?.build().map_err(WebError::from)?;
+    let mut request = client.post(&webhook.url).header(CONTENT_TYPE, "application/json");
+    if let Some(token) = &webhook.token {
+        request = request.bearer_auth(token);
+    }
+    let answer = http_client::send(request.body(serde_json::to_vec(message)?), DEADLINE).await?;
     let status = answer.status();
-    let body = Limited::new(answer.into_body(), ANSWER).collect();
+    let body = Limited::new(reqwest::Body::from(answer), ANSWER).collect();
     // What it says matters less than that it took the message.
     let body = timeout(DEADLINE, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();

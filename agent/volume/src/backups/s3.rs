@@ -1,63 +1,97 @@
-//! Keeps a repository's files in an S3 bucket. Sets the time limits and retries, and explains the server's errors. The bucket's name is
-//! a part of the path, which all servers understand.
+//! Keeps a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's errors.
+//! `rusty-s3` signs the requests. The bucket's name is a part of the path, which all servers understand.
 
-mod sign;
+mod credentials;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 use std::time::Duration;
 
+use backon::BlockingRetryable;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Method, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Limited};
 use md5::{Digest, Md5};
+use reqwest::{Body, Client, StatusCode, Url};
+use rusty_s3::signing::sign;
+use rusty_s3::{Bucket, Method, UrlStyle};
+use serde::Deserialize;
 use skep_host::causes::chain;
-use skep_host::io::http_client::{Schemes, Web};
+use skep_host::io::http_client::{self, WebError};
 use skep_model::RepositoryItem;
 use skep_storage::backups::Storage;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use sign::{Signed, authorization, encode, sha256};
+use self::credentials::Provider;
 
-/// A request may take this long, plus the time that its data takes at [`SLOWEST`] bytes a second.
+/// A request may take this long, plus the time that its data takes at [`MIN_BYTES_PER_SECOND`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const SLOWEST: u64 = 100_000;
-/// The pauses before a request is repeated.
-const PAUSES: [Duration; 3] = [
-    Duration::from_secs(1),
-    Duration::from_secs(3),
-    Duration::from_secs(6),
-];
-/// Files that are read whole are indexes, snapshots and keys. In bytes.
+const MIN_BYTES_PER_SECOND: u64 = 100_000;
+const RETRY_DELAYS_S: [u64; 3] = [1, 3, 6];
+/// S3 tolerates the same clock skew.
+const SIGNATURE_LIFETIME_S: u64 = 15 * 60;
+/// Files that are read whole are indexes, snapshots and keys.
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 const TYPICAL_RESPONSE_BYTES: u64 = 8 << 20;
 
 pub struct S3 {
     item: RepositoryItem,
-    host: String,
-    bucket: String,
+    bucket: Bucket,
     /// Empty, or with a slash at the end.
     prefix: String,
-    web: Web<Full<Bytes>>,
+    credentials: Provider,
+    client: Client,
     runtime: Handle,
 }
 
-#[derive(Default)]
-struct Call {
+struct Request<'a> {
     method: Method,
-    /// Empty for a request about the bucket.
-    key: String,
-    query: String,
+    url: Url,
+    /// Sorted by name.
+    query: Vec<(&'a str, &'a str)>,
     range: Option<Range<u64>>,
     body: Bytes,
+}
+
+/// One response to ListObjectsV2.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListResponse {
+    #[serde(default)]
+    contents: Vec<Object>,
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Object {
+    key: String,
+    size: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorResponse {
+    code: Option<String>,
+    message: Option<String>,
+}
+
+impl ErrorResponse {
+    /// Proxies send errors that are not XML. These have neither a code nor a message.
+    fn parse(body: &[u8]) -> ErrorResponse {
+        quick_xml::de::from_reader(body).unwrap_or_default()
+    }
 }
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
 fn split(location: &str) -> Option<(String, String)> {
     let path = location.strip_prefix("s3://")?;
-    let is_plain = |segment: &str| !["", ".", ".."].contains(&segment) && encode(segment) == segment;
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    let is_plain = |segment: &str| !["", ".", ".."].contains(&segment) && segment.bytes().all(is_unreserved);
     let (bucket, prefix) = path
         .split_once('/')
         .map_or((path, String::new()), |(bucket, rest)| {
@@ -68,181 +102,146 @@ fn split(location: &str) -> Option<(String, String)> {
         .then(|| (bucket.to_string(), prefix))
 }
 
-/// The text of each XML element with this name.
-fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-    xml.split(&open)
-        .skip(1)
-        .filter_map(|rest| Some(rest.split_once(&close)?.0))
-        .collect()
-}
-
-fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    elements(xml, name).into_iter().next()
-}
-
 /// The names and sizes in one response to ListObjectsV2, and the token for the next response.
 type Page = (Vec<(String, u64)>, Option<String>);
 
-/// `None` if the response is no complete list.
+/// Returns `None` if the response is not a complete list.
 fn page(xml: &str) -> Option<Page> {
-    let file = |entry: &str| {
-        let name = element(entry, "Key")?.rsplit('/').next()?;
-        Some((name.to_string(), element(entry, "Size")?.parse().ok()?))
+    let list: ListResponse = quick_xml::de::from_str(xml).ok()?;
+    let next = match list.is_truncated {
+        true => Some(list.next_continuation_token.filter(|token| !token.is_empty())?),
+        false => None,
     };
-    let files = elements(xml, "Contents")
-        .into_iter()
-        .map(file)
-        .collect::<Option<_>>()?;
-    let next = match element(xml, "IsTruncated")? {
-        "false" => None,
-        _ => Some(element(xml, "NextContinuationToken")?.replace("&amp;", "&")),
-    };
-    xml.trim_end()
-        .ends_with("</ListBucketResult>")
-        .then_some((files, next))
+    let file = |object: &Object| Some((object.key.rsplit('/').next()?.to_string(), object.size));
+    Some((list.contents.iter().map(file).collect::<Option<_>>()?, next))
 }
 
 impl S3 {
     /// The calls of [`Storage`] must come from threads outside of `runtime`.
     pub fn new(item: &RepositoryItem, runtime: Handle) -> Result<S3, String> {
-        let (location, endpoint) = (&item.location, &item.endpoint);
-        let (bucket, prefix) = split(location).ok_or_else(|| {
+        let location = &item.location;
+        let (name, prefix) = split(location).ok_or_else(|| {
             format!("{location:?} is neither an absolute path nor s3://BUCKET/PREFIX with letters, digits, dots, dashes and underscores")
         })?;
-        let host = endpoint
-            .strip_prefix("https://")
-            .or(endpoint.strip_prefix("http://"));
-        let host = host.filter(|host| !host.contains(['/', '@', '?']) && endpoint.parse::<Uri>().is_ok());
-        let host = host.ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
+        let bucket = Url::parse(&item.endpoint)
+            .ok()
+            .filter(|url| url.path() == "/" && !item.endpoint.contains(['@', '?']))
+            .and_then(|url| Bucket::new(url, UrlStyle::Path, name, item.region.clone()).ok())
+            .ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
         let roots = Some(item.roots.as_bytes()).filter(|roots| !roots.is_empty());
-        // Each request has a shorter time limit of its own.
-        let web = Web::new(roots, Schemes::HttpAndHttps, Duration::from_secs(24 * 3600))
-            .map_err(|error| chain(&error))?;
+        let client = http_client::client(roots).and_then(|builder| Ok(builder.build()?));
         Ok(S3 {
             item: item.clone(),
-            host: host.to_string(),
             bucket,
             prefix,
-            web,
+            credentials: Provider::new(item),
+            client: client.map_err(|error| chain(&error))?,
             runtime,
         })
     }
 
-    fn on(&self, method: Method, name: &str) -> Call {
-        let key = format!("/{}{name}", self.prefix);
-        Call {
+    fn request(&self, method: Method, name: &str) -> Request<'static> {
+        Request {
             method,
-            key,
-            ..Call::default()
+            url: self.bucket.object_url(&format!("{}{name}", self.prefix)),
+            query: Vec::new(),
+            range: None,
+            body: Bytes::new(),
         }
     }
 
-    /// Repeats the request while the server cannot be reached or is overloaded. Each request may be repeated without harm.
-    fn call(&self, call: &Call) -> Result<(StatusCode, Bytes), String> {
-        let mut pauses = PAUSES.into_iter();
-        loop {
-            let response = self.runtime.block_on(self.send(call));
-            let is_final =
-                |status: &StatusCode| !status.is_server_error() && ![408, 429].contains(&status.as_u16());
-            match pauses.next() {
-                Some(pause) if !response.as_ref().is_ok_and(|(status, _)| is_final(status)) => {
-                    std::thread::sleep(pause)
-                }
-                _ => {
-                    return response.map_err(|reason| {
-                        let hint = match reason.contains("UnknownIssuer") {
-                            true => {
-                                ". Give the server's root certificate to 'skep volume repository' with --ca-file"
-                            }
-                            false => "",
-                        };
-                        format!("cannot reach {}: {reason}{hint}", self.item.endpoint)
-                    });
-                }
-            }
-        }
-    }
-
-    async fn send(&self, call: &Call) -> Result<(StatusCode, Bytes), String> {
-        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
-        let (path, body_hash) = (format!("/{}{}", self.bucket, call.key), sha256(&call.body));
-        let mut headers = Vec::new();
-        // Buckets with Object Lock demand this header.
-        if call.method == Method::PUT {
-            headers.push(("content-md5", BASE64_STANDARD.encode(Md5::digest(&call.body))));
-        }
-        headers.push(("host", self.host.clone()));
-        headers.extend(call.range.iter().map(|range| {
-            (
-                "range",
-                format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
-            )
-        }));
-        headers.extend([
-            ("x-amz-content-sha256", body_hash.clone()),
-            ("x-amz-date", time.clone()),
-        ]);
-        let (method, query) = (call.method.as_str(), call.query.as_str());
-        let signed = Signed {
-            method,
-            path: &path,
-            query,
-            headers: &headers,
-            body_hash: &body_hash,
-            time: &time,
+    /// Retries while the server is unreachable or overloaded. All requests are idempotent.
+    fn call(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
+        let is_transient =
+            |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
+        // `Err` asks for a retry, and holds the result in case this attempt was the last.
+        let attempt = || match self.runtime.block_on(self.send(request)) {
+            Ok(response) if !is_transient(&response.0) => Ok(response),
+            failure => Err(failure),
         };
-        let target = format!(
-            "{}{path}{}{query}",
-            self.item.endpoint,
-            if query.is_empty() { "" } else { "?" }
-        );
-        let mut request = Request::builder().method(method).uri(target);
-        request = request.header("authorization", authorization(&self.item, &signed));
-        for (name, value) in headers {
-            request = request.header(name, value);
+        let delays = RETRY_DELAYS_S.map(Duration::from_secs).into_iter();
+        attempt.retry(delays).call().or_else(|failure| failure)
+    }
+
+    async fn send(&self, request: &Request<'_>) -> Result<(StatusCode, Bytes), String> {
+        let credentials = self.credentials.get().await?;
+        let mut headers = Vec::new();
+        // The signature covers the body through this header. Buckets with Object Lock also require it.
+        if request.method == Method::Put {
+            headers.push(("content-md5", BASE64_STANDARD.encode(Md5::digest(&request.body))));
         }
-        let request = request
-            .body(Full::new(call.body.clone()))
-            .map_err(|error| chain(&error))?;
-        let limit = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / SLOWEST);
-        let late = |_| "no answer in time".to_string();
-        let response = timeout(limit(call.body.len() as u64), self.web.send(request))
-            .await
-            .map_err(late)?;
-        let (head, body) = response.map_err(|error| chain(&error))?.into_parts();
-        let expected = call
-            .range
-            .as_ref()
-            .map_or(TYPICAL_RESPONSE_BYTES, |range| range.end - range.start);
-        let body = timeout(limit(expected), Limited::new(body, MAX_RESPONSE_BYTES).collect())
-            .await
-            .map_err(late)?;
-        Ok((head.status, body.map_err(|error| error.to_string())?.to_bytes()))
+        let url = sign(
+            &jiff::Timestamp::now(),
+            request.method,
+            request.url.clone(),
+            credentials.key(),
+            credentials.secret(),
+            credentials.token(),
+            self.bucket.region(),
+            SIGNATURE_LIFETIME_S,
+            request.query.iter().copied(),
+            headers.iter().map(|(name, value)| (*name, value.as_str())),
+        );
+        let mut builder = match request.method {
+            Method::Put => self.client.put(url).body(request.body.clone()),
+            Method::Delete => self.client.delete(url),
+            _ => self.client.get(url),
+        };
+        let mut expected_bytes = TYPICAL_RESPONSE_BYTES;
+        if let Some(Range { start, end }) = request.range {
+            headers.push(("range", format!("bytes={start}-{}", end.saturating_sub(1))));
+            expected_bytes = end - start;
+        }
+        for (name, value) in headers {
+            builder = builder.header(name, value);
+        }
+        let limit = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
+        let response = http_client::send(builder, limit(request.body.len() as u64)).await;
+        let response = response.map_err(|error| self.unreachable(&error))?;
+        let status = response.status();
+        let body = Limited::new(Body::from(response), MAX_RESPONSE_BYTES).collect();
+        match timeout(limit(expected_bytes), body).await {
+            Ok(Ok(body)) => Ok((status, body.to_bytes())),
+            Ok(Err(error)) => Err(self.unreachable(&*error)),
+            Err(_) => Err(self.unreachable(&WebError::Timeout(limit(expected_bytes)))),
+        }
+    }
+
+    fn unreachable(&self, error: &(dyn std::error::Error + 'static)) -> String {
+        let reason = chain(error);
+        let hint = match reason.contains("UnknownIssuer") {
+            true => ". Give the server's root certificate to 'skep volume repository' with --ca-file",
+            false => "",
+        };
+        format!("cannot reach {}: {reason}{hint}", self.item.endpoint)
     }
 
     /// Only the error's code and message are shown, because some servers also quote the request.
     fn refusal(&self, action: &str, status: StatusCode, body: &[u8]) -> String {
-        let xml = String::from_utf8_lossy(body);
-        let code = element(&xml, "Code").unwrap_or(status.as_str());
-        let reason = match code {
-            "SignatureDoesNotMatch" => "the secret key is wrong",
-            "InvalidAccessKeyId" => "the server does not know the key's id",
-            "NoSuchBucket" => "the bucket does not exist",
-            "PermanentRedirect" | "AuthorizationHeaderMalformed" => {
-                "the bucket may be in another region: see --region"
+        let error = ErrorResponse::parse(body);
+        let code = error.code.as_deref().unwrap_or(status.as_str());
+        let message = error.message.as_deref().or(status.canonical_reason());
+        let reason = match (code, message.unwrap_or_default()) {
+            ("SignatureDoesNotMatch", _) => "the secret key is wrong",
+            ("InvalidAccessKeyId", _) => "the server does not know the key's id",
+            ("ExpiredToken", _) => "the session token has expired: set the repository again",
+            ("NoSuchBucket", _) => "the bucket does not exist",
+            (
+                "PermanentRedirect" | "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError",
+                _,
+            ) => "the bucket may be in another region: see --region",
+            ("RequestTimeTooSkewed", _)
+            | (_, "Request has expired" | "Request is not valid yet" | "Request is not yet valid") => {
+                "this node's clock is wrong"
             }
-            "RequestTimeTooSkewed" => "this node's clock is wrong",
-            _ => element(&xml, "Message")
-                .or(status.canonical_reason())
-                .unwrap_or_default(),
+            (_, message) => message,
         };
         format!("cannot {action} in {}: {reason} ({code})", self.item.location)
     }
 
     /// `None`: the key may not delete.
     fn delete(&self, name: &str) -> Result<Option<()>, String> {
-        match self.call(&self.on(Method::DELETE, name))? {
+        match self.call(&self.request(Method::Delete, name))? {
             (status, _) if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(())),
             (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _) => Ok(None),
             (status, body) => Err(self.refusal(&format!("remove {name}"), status, &body)),
@@ -256,15 +255,16 @@ impl Storage for S3 {
     }
 
     fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String> {
-        let (mut files, mut token) = (Vec::new(), String::new());
+        let prefix = format!("{}{folder}/", self.prefix);
+        let mut files = Vec::new();
+        let mut token: Option<String> = None;
         loop {
-            let query = format!(
-                "{token}list-type=2&prefix={}",
-                encode(&format!("{}{folder}/", self.prefix))
-            );
-            let (status, body) = self.call(&Call {
+            let mut query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
+            query.extend([("list-type", "2"), ("prefix", prefix.as_str())]);
+            let (status, body) = self.call(&Request {
+                url: self.bucket.base_url().clone(),
                 query,
-                ..Call::default()
+                ..self.request(Method::Get, "")
             })?;
             if status != StatusCode::OK {
                 return Err(self.refusal(&format!("list {folder}"), status, &body));
@@ -274,7 +274,7 @@ impl Storage for S3 {
                 .ok_or_else(|| format!("{} does not answer with a list of files", self.item.endpoint))?;
             files.extend(more);
             match next {
-                Some(next) => token = format!("continuation-token={}&", encode(&next)),
+                Some(next) => token = Some(next),
                 None => return Ok(files),
             }
         }
@@ -282,15 +282,15 @@ impl Storage for S3 {
 
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
         let length = range.as_ref().map(|range| range.end - range.start);
-        let (status, body) = self.call(&Call {
+        let (status, body) = self.call(&Request {
             range,
-            ..self.on(Method::GET, name)
+            ..self.request(Method::Get, name)
         })?;
         if status.is_success() && length.is_none_or(|length| length == body.len() as u64) {
             Ok(Some(body.into()))
         } else if status.is_success() {
             Err(format!("{name} in {} has the wrong length", self.item.location))
-        } else if element(&String::from_utf8_lossy(&body), "Code") == Some("NoSuchKey") {
+        } else if ErrorResponse::parse(&body).code.as_deref() == Some("NoSuchKey") {
             Ok(None)
         } else {
             Err(self.refusal(&format!("read {name}"), status, &body))
@@ -298,9 +298,9 @@ impl Storage for S3 {
     }
 
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
-        match self.call(&Call {
+        match self.call(&Request {
             body: content.into(),
-            ..self.on(Method::PUT, name)
+            ..self.request(Method::Put, name)
         })? {
             (status, _) if status.is_success() => Ok(()),
             (status, body) => Err(self.refusal("write", status, &body)),
@@ -315,49 +315,5 @@ impl Storage for S3 {
     /// Asks to delete a file that does not exist.
     fn may_remove(&self) -> Result<bool, String> {
         Ok(self.delete("snapshots/may-skep-delete")?.is_some())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_location_names_a_bucket_and_a_prefix() {
-        let ranges = |bucket: &str, prefix: &str| Some((bucket.to_string(), prefix.to_string()));
-        assert_eq!(
-            (split("s3://b"), split("s3://b/x/y")),
-            (ranges("b", ""), ranges("b", "x/y/"))
-        );
-        for wrong in [
-            "s3://",
-            "s3://b//x",
-            "s3://b/../c",
-            "s3://b/a b",
-            "s3://key:secret@b",
-            "b/x",
-        ] {
-            assert_eq!(split(wrong), None, "{wrong}");
-        }
-    }
-
-    /// A list that lacks files would make their data look unused.
-    #[test]
-    fn only_a_complete_list_counts() {
-        let list = |end: &str| {
-            page(&format!(
-                "<ListBucketResult><Contents><Key>p/data/ab</Key><Size>7</Size></Contents>{end}"
-            ))
-        };
-        let files = || vec![("ab".to_string(), 7)];
-        assert_eq!(
-            list("<IsTruncated>false</IsTruncated></ListBucketResult>"),
-            Some((files(), None))
-        );
-        let more = "<IsTruncated>true</IsTruncated><NextContinuationToken>a&amp;b</NextContinuationToken></ListBucketResult>";
-        assert_eq!(list(more), Some((files(), Some("a&b".to_string()))));
-        assert_eq!(list("<IsTruncated>true</IsTruncated></ListBucketResult>"), None);
-        assert_eq!(list("<IsTruncated>false</IsTruncated>"), None);
-        assert_eq!(page("<html>Welcome</html>"), None);
     }
 }

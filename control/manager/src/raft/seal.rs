@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use prost::Message;
-use skep_common::disk;
 use skep_cipher::Cipher;
+use skep_common::disk;
 use zeroize::Zeroizing;
 
 use crate::ca::UnlockKey;

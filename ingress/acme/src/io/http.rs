@@ -9,7 +9,8 @@ use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use skep_host::io::http_client::{Schemes, Web, WebError, retry_at};
+use reqwest::{Body, Client, RequestBuilder};
+use skep_host::io::http_client::{self, WebError, retry_at};
 use skep_manager::Clock;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -22,7 +23,7 @@ struct Unexplained(StatusCode);
 /// The HTTPS client. Clones share their state.
 #[derive(Clone)]
 pub struct Http {
-    web: Web<BodyWrapper<Bytes>>,
+    client: Client,
     clock: Clock,
     /// When the server wants the next try, in Unix seconds. 0 if the last answer named no time.
     retry_at: Arc<AtomicI64>,
@@ -35,7 +36,7 @@ impl Http {
     /// If there are no roots to check a server with.
     pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, WebError> {
         Ok(Http {
-            web: Web::new(roots, Schemes::Https, DEADLINE)?,
+            client: http_client::client(roots)?.https_only(true).build()?,
             clock,
             retry_at: Arc::default(),
         })
@@ -55,7 +56,9 @@ impl HttpClient for Http {
         let http = self.clone();
         Box::pin(async move {
             http.retry_at.store(0, Ordering::Relaxed);
-            let answer = http.web.send(request).await;
+            let request = reqwest::Request::try_from(request.map(Body::wrap));
+            let request = request.map_err(|error| Error::Other(error.into()))?;
+            let answer = http_client::send(RequestBuilder::from_parts(http.client, request), DEADLINE).await;
             let answer = answer.map_err(|error| Error::Other(error.into()))?;
             let (status, headers) = (answer.status(), answer.headers());
             if status.is_client_error() || status.is_server_error() {
@@ -66,7 +69,7 @@ impl HttpClient for Http {
                     return Err(Error::Other(Unexplained(status).into()));
                 }
             }
-            Ok(BytesResponse::from(answer))
+            Ok(BytesResponse::from(hyper::Response::from(answer)))
         })
     }
 }

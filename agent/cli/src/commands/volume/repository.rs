@@ -13,8 +13,8 @@ use super::jobs::request;
 
 #[derive(Debug, clap::Args)]
 pub struct RepositoryOptions {
-    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY, or asked for. Without a location, the present repository is shown
+    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or asked for. Without a location, the present repository is shown
     location: Option<String>,
     /// The S3 server, such as https://s3.example.com [default: Amazon S3]
     #[arg(long, value_name = "URL", requires = "location")]
@@ -22,6 +22,9 @@ pub struct RepositoryOptions {
     /// The bucket's region
     #[arg(long, default_value = "us-east-1")]
     region: String,
+    /// Use the IAM role of each node's EC2 instance, and no S3 key
+    #[arg(long, requires = "location")]
+    instance_role: bool,
     /// A file with the root certificates for the S3 server, in place of each node's own
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     ca_file: Option<PathBuf>,
@@ -131,6 +134,9 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
         });
     }
     let secret = |variable: &str, name: &str| {
+        if options.instance_role {
+            return Ok(String::new());
+        }
         let value = std::env::var(variable).or_else(|_| hidden_answer(&format!("Enter the {name}:")))?;
         ensure!(
             !value.is_empty(),
@@ -148,6 +154,7 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
             .map_or_else(amazon, |url| url.trim_end_matches('/').to_string()),
         key_id: secret("AWS_ACCESS_KEY_ID", "id of the S3 key")?,
         secret_key: secret("AWS_SECRET_ACCESS_KEY", "secret of the S3 key")?,
+        session_token: std::env::var("AWS_SESSION_TOKEN").unwrap_or_default(),
         roots: options
             .ca_file
             .as_deref()

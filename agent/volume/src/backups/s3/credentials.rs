@@ -1,0 +1,87 @@
+//! Provides the credentials for S3: the stored key, or the temporary key of the EC2 instance's role.
+
+use std::time::Duration;
+
+use rusty_s3::Credentials;
+use serde::Deserialize;
+use skep_host::causes::chain;
+use skep_host::io::http_client::{self, WebError};
+use skep_model::RepositoryItem;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+const METADATA_ENDPOINT: &str = "http://169.254.169.254";
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+/// EC2 offers a new key at least five minutes before the old one expires.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+pub enum Provider {
+    Static(Credentials),
+    InstanceRole {
+        endpoint: String,
+        cache: Mutex<Option<(Instant, Credentials)>>,
+    },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RoleKey {
+    access_key_id: String,
+    secret_access_key: String,
+    token: String,
+}
+
+impl Provider {
+    pub fn new(item: &RepositoryItem) -> Provider {
+        if item.key_id.is_empty() {
+            return Provider::InstanceRole {
+                endpoint: METADATA_ENDPOINT.to_string(),
+                cache: Mutex::default(),
+            };
+        }
+        // The signer ignores an empty token.
+        Provider::Static(Credentials::new_with_token(
+            &item.key_id,
+            &item.secret_key,
+            &item.session_token,
+        ))
+    }
+
+    pub async fn get(&self) -> Result<Credentials, String> {
+        let (endpoint, mut cache) = match self {
+            Provider::Static(credentials) => return Ok(credentials.clone()),
+            Provider::InstanceRole { endpoint, cache } => (endpoint, cache.lock().await),
+        };
+        if let Some((fetched_at, credentials)) = &*cache
+            && fetched_at.elapsed() < REFRESH_INTERVAL
+        {
+            return Ok(credentials.clone());
+        }
+        let failed = |reason| format!("cannot get the key of this node's instance role: {reason}");
+        let json = fetch_role_key(endpoint)
+            .await
+            .map_err(|error| failed(chain(&error)))?;
+        let key: RoleKey = serde_json::from_str(&json).map_err(|error| failed(chain(&error)))?;
+        let credentials = Credentials::new_with_token(key.access_key_id, key.secret_access_key, key.token);
+        *cache = Some((Instant::now(), credentials.clone()));
+        Ok(credentials)
+    }
+}
+
+/// Queries the instance metadata service (IMDSv2). A proxy would return the role of its own instance.
+async fn fetch_role_key(endpoint: &str) -> Result<String, WebError> {
+    let client = http_client::client(None)?
+        .no_proxy()
+        .timeout(METADATA_TIMEOUT)
+        .build()?;
+    let text =
+        async |request: reqwest::RequestBuilder| request.send().await?.error_for_status()?.text().await;
+    let session = client.put(format!("{endpoint}/latest/api/token"));
+    let token = text(session.header("x-aws-ec2-metadata-token-ttl-seconds", "60")).await?;
+    let get = |role: &str| {
+        let url = format!("{endpoint}/latest/meta-data/iam/security-credentials/{role}");
+        client.get(url).header("x-aws-ec2-metadata-token", &token)
+    };
+    let role = text(get("")).await?;
+    Ok(text(get(role.trim())).await?)
+}
