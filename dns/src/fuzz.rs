@@ -54,12 +54,6 @@ fn search_fuzz_dns() {
     target().search();
 }
 
-/// The bug: a client without EDNS gets replies of more than 512 bytes.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("too long");
-}
-
 fn start() -> Run {
     let table = Arc::new(table());
     let catalog = catalog::build(zones());

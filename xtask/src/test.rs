@@ -1,6 +1,8 @@
 //! `cargo xtask test`: chooses the layers that this machine can run, installs and builds what they need, and runs them.
-//! `test/layer.rs` defines the layers. The searches with seeds are in `test/search.rs`.
+//! `test/layer.rs` defines the layers. The searches with seeds are in `test/search.rs`, and their
+//! planted bugs in `test/bugs.rs`.
 
+mod bugs;
 mod layer;
 mod requirement;
 mod runner;
@@ -72,7 +74,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(topic) => ensure!(layers.len() == 1, "`{topic}` is a search and runs alone"),
         None => ensure!(
             !options.search.are_given(),
-            "--part, --seed and --minutes are only for a search, such as `disks`"
+            "--part, --seed, --minutes and --bug are only for a search, such as `disks`"
         ),
     }
     let mut summary = prepare(&mut layers, options.is_default_size())?;

@@ -40,7 +40,6 @@ pub mod overview;
 pub mod payload;
 pub mod placement;
 pub mod plan;
-pub mod planted;
 pub mod refusal;
 mod resting;
 pub mod restore;

@@ -144,8 +144,6 @@ impl Request {
     fn new(message: &Message, transport: Transport, recurses: bool) -> Option<Self> {
         let query = message.queries.first()?.clone();
         let limit = match transport {
-            #[cfg(test)]
-            Transport::Udp if skep_fuzz::is_planted() => UDP_PAYLOAD,
             Transport::Udp => message.max_payload().min(UDP_PAYLOAD),
             Transport::Tcp => u16::MAX,
         };

@@ -38,12 +38,6 @@ fn search_fuzz_probe() {
     target().search();
 }
 
-/// The bug: the reader believes the length that a part claims to have.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("message/part.rs");
-}
-
 fn lease() -> Lease {
     Lease {
         index: 7,

@@ -27,8 +27,6 @@ const TASKS: usize = 12;
 pub struct World {
     pub state: ClusterState,
     pub now: Timestamp,
-    /// Changes reach the log without `check::change`. This is the planted bug of the API's fuzzer.
-    pub skips_checks: bool,
     failures: FailureMemory,
     ids: u32,
 }
@@ -39,7 +37,6 @@ impl World {
         let mut world = World {
             state: ClusterState::default(),
             now: 1_795_507_200 * SECOND,
-            skips_checks: false,
             failures: FailureMemory::default(),
             ids: 0,
         };
@@ -60,11 +57,7 @@ impl World {
 
     /// Applies a change, and does nothing else.
     pub fn apply(&mut self, change: Change) -> Applied {
-        let checked = if self.skips_checks {
-            Ok(())
-        } else {
-            check::change(&change)
-        };
+        let checked = check::change(&change);
         if let Err(refused) = checked.and_then(|()| level::check(&self.state, &change)) {
             reach("refused by a check");
             let refused = Some(refused);

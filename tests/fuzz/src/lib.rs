@@ -16,4 +16,4 @@ mod worker;
 
 pub use mutate::Format;
 pub use target::Target;
-pub use worker::{Run, is_planted, reach};
+pub use worker::{Run, reach};

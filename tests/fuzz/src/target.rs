@@ -21,8 +21,6 @@ const TOTALS: &str = "SKEP_SEARCH_TOTALS";
 
 /// The CPU time that one input may take in a debug build. Usual inputs take a hundredth of this at most.
 const CPU: Duration = Duration::from_secs(5);
-/// A planted bug must be found within this many seeds.
-const PLANTED_SEEDS: u64 = 200;
 
 /// One way into the product.
 pub struct Target {
@@ -68,7 +66,7 @@ impl Target {
     /// # Panics
     /// An input fails. The message has the input, and the command that repeats it.
     pub fn search(&self) {
-        let mut fuzzer = Fuzzer::new(self, false);
+        let mut fuzzer = Fuzzer::new(self);
         if let Some(file) = std::env::var_os(INPUT) {
             let input = std::fs::read(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
             if let Some(failure) = fuzzer.run(vec![input], false).pop() {
@@ -109,26 +107,6 @@ impl Target {
         assert!(kinds.is_empty(), "{} kinds of failure", kinds.len());
     }
 
-    /// Turns the target's planted bug on ([`crate::is_planted`]), and searches until an input fails. The search begins at seed 1,
-    /// so the bug has to be found by a new input.
-    ///
-    /// # Panics
-    /// No failure says `symptom`.
-    pub fn find_planted_bug(&self, symptom: &str) {
-        let mut fuzzer = Fuzzer::new(self, true);
-        for seed in 1..=PLANTED_SEEDS {
-            let failures = fuzzer.run(fuzzer.inputs(seed), false);
-            if let Some(failure) = failures.iter().find(|failure| failure.why.contains(symptom)) {
-                let (name, inputs) = (self.name, seed * self.inputs_per_seed as u64);
-                return println!(
-                    "fuzz {name}: seed {seed}, within {inputs} inputs: {}",
-                    failure.why
-                );
-            }
-        }
-        panic!("{PLANTED_SEEDS} seeds did not find the planted bug");
-    }
-
     /// What is wrong with an outcome. The first line is the same for all failures of one kind.
     fn judge(&self, outcome: &Outcome) -> Option<String> {
         let Outcome { cpu, peak_bytes, .. } = outcome;
@@ -157,13 +135,13 @@ impl Target {
 }
 
 impl Fuzzer<'_> {
-    fn new(target: &Target, is_planted: bool) -> Fuzzer<'_> {
+    fn new(target: &Target) -> Fuzzer<'_> {
         let path = corpus::path(target.name);
         let text =
             std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         Fuzzer {
             target,
-            worker: Worker::start(target.name, target.start, is_planted),
+            worker: Worker::start(target.name, target.start),
             known: [target.samples.clone(), corpus::parse(&text)].concat(),
             finds: None,
             reached: BTreeSet::new(),
@@ -274,7 +252,7 @@ mod tests {
     #[test]
     fn each_kind_of_failure_is_reported_with_its_input() {
         let target = target();
-        let mut fuzzer = Fuzzer::new(&target, false);
+        let mut fuzzer = Fuzzer::new(&target);
         let cases = [
             ("panic", Some("ouch")),
             ("caught", Some("hidden")),

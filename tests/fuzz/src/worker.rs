@@ -29,14 +29,8 @@ pub type Run = Box<dyn FnMut(&[u8])>;
 
 thread_local! {
     static IS_FUZZED: Cell<bool> = const { Cell::new(false) };
-    static IS_PLANTED: Cell<bool> = const { Cell::new(false) };
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
     static REACHED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
-}
-
-/// Whether the code under test shall make its planted mistake. True only inside [`crate::Target::find_planted_bug`].
-pub fn is_planted() -> bool {
-    IS_PLANTED.get()
 }
 
 /// Notes that an input has come this far. See [`crate::Target::reaches`].
@@ -84,7 +78,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn start(name: &str, start: fn() -> Run, is_planted: bool) -> Worker {
+    pub fn start(name: &str, start: fn() -> Run) -> Worker {
         static WORKERS: AtomicUsize = AtomicUsize::new(0);
         note_panics();
         let (process, number) = (std::process::id(), WORKERS.fetch_add(1, Relaxed));
@@ -95,7 +89,6 @@ impl Worker {
         let (sender, reports) = mpsc::channel();
         let (running, path) = (Arc::clone(&position), file.clone());
         let work = move || {
-            IS_PLANTED.set(is_planted);
             let mut bench = Bench::new(start(), gauge, &path);
             for list in lists {
                 let one = |(at, input): (usize, &Vec<u8>)| {
@@ -226,7 +219,7 @@ fn note_panics() {
                 let text = info.to_string();
                 PANIC.with_borrow_mut(|first| _ = first.get_or_insert(text));
             }
-            if !IS_FUZZED.get() || (is_loud && !is_planted()) {
+            if !IS_FUZZED.get() || is_loud {
                 usual(info);
             }
         }));

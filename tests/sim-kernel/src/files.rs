@@ -105,10 +105,5 @@ extern "C" fn fsync(file: c_int) -> c_int {
 /// Only redb calls this function.
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(file: c_int) -> c_int {
-    if let Some((_, host)) = own()
-        && with(|kernel| kernel.machine(host).disk.skips_syncs && kernel.entropy.below(4) == 0)
-    {
-        return 0;
-    }
     fsync(file)
 }

@@ -65,8 +65,6 @@ type Inode = u64;
 pub struct Disk {
     /// An fsync takes half a millisecond, and up to this much more.
     pub delay: Duration,
-    /// Plants a bug: one in four calls of `fdatasync` does nothing.
-    pub skips_syncs: bool,
     /// The files that were synced at least once.
     synced: BTreeSet<Inode>,
     /// The offset and the former bytes of each write since the file's last fsync.

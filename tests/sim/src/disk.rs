@@ -16,7 +16,6 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use skep_common::disk::{Disk, simulate};
 
-use crate::bug::Bug;
 use image::{Image, Inode};
 
 const ROOTS: &str = "/dev/null";
@@ -222,11 +221,6 @@ impl Drop for SimDisk {
     }
 }
 
-/// Whether `path` is on a simulated disk that has this bug.
-pub fn is_planted(path: &Path, bug: Bug) -> bool {
-    SimDisk::holding(path).is_some_and(|disk| disk.state.lock().image.bug == Some(bug))
-}
-
 impl Disk for SimDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
@@ -253,7 +247,7 @@ impl Disk for SimDisk {
         state.step(path, Room::Needed)?;
         let inode = state.image.create_file(path)?;
         state.write(path, inode, 0, content)?;
-        if durable && state.image.bug != Some(Bug::FileNotSynced) {
+        if durable {
             state.sync(path, inode)?;
         }
         Ok(())
@@ -298,9 +292,7 @@ impl Disk for SimDisk {
         let (path, mut state) = (self.inside(path)?, self.state.lock());
         let folder = state.image.find(path)?;
         state.step(path, Room::Needed)?;
-        if state.image.bug != Some(Bug::FolderNotSynced) {
-            state.image.sync_folder(folder);
-        }
+        state.image.sync_folder(folder);
         Ok(())
     }
 }
@@ -343,9 +335,6 @@ impl SimFile {
     pub fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         state.syncs += 1;
-        if state.image.bug == Some(Bug::LogNotSynced) && state.syncs.is_multiple_of(16) {
-            return Ok(());
-        }
         state.sync(&self.path, self.inode)
     }
 }

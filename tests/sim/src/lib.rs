@@ -2,16 +2,14 @@
 //! simulated disk ([`SimDisk`]), and a [`scheduler`] for threads on a simulated clock. Also chooses ports for test servers
 //! ([`free_address`]). Only tests depend on this crate. `docs/testing.md` describes the tests.
 
-mod bug;
 mod chance;
 mod disk;
 mod port;
 pub mod scheduler;
 mod search;
 
-pub use bug::Bug;
 pub use chance::Chance;
 pub use disk::image::{Crash, Image};
-pub use disk::{Failure, Fault, SimDisk, SimFile, is_planted};
+pub use disk::{Failure, Fault, SimDisk, SimFile};
 pub use port::free_address;
 pub use search::{search, totals_folder};

@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 use nix::mount::{MsFlags, mount};
@@ -11,42 +10,21 @@ use nix::sched::{CloneFlags, CpuSet, sched_getcpu, sched_setaffinity, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
-use skep_orchestrator::planted::{Bug, plant};
 use skep_sim::Chance;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-use crate::story::{self, Length};
-use crate::{checks, host, kernel};
+use crate::story::Length;
+use crate::{checks, host, kernel, story};
 
 const SEED: &str = "SKEP_SIMULATED_SEED";
 /// Is set for [`Length::Short`].
 const SHORT: &str = "SKEP_SIMULATED_SHORT";
-/// The name of the bug to plant.
-const BUG: &str = "SKEP_BUG";
 /// The beginnings of the last line of a log.
 const PASSED: &str = "passed: ";
 const FAILED: &str = "failed: ";
 /// In seconds of CPU time. A seed that needs more is in an endless loop.
 const MOST_CPU_S: u64 = 600;
-
-pub const BUGS: [Bug; 10] = [
-    Bug::EarlyVoter,
-    Bug::SilentLeave,
-    Bug::FailedSpecReturns,
-    Bug::OldReports,
-    Bug::HalfHandOver,
-    Bug::SkippedFsync,
-    Bug::UnstoredVote,
-    Bug::CommitWithoutQuorum,
-    Bug::ReusedId,
-    Bug::StaleRead,
-];
-
-pub enum Outcome {
-    Passed(Passed),
-    Failed { reason: String, log: PathBuf },
-}
 
 pub struct Passed {
     /// The number of reads and writes that were checked.
@@ -55,29 +33,13 @@ pub struct Passed {
     pub digest: u64,
 }
 
-impl Outcome {
-    /// Panics if the seed has failed.
-    pub fn passed(self) -> Passed {
-        match self {
-            Outcome::Passed(passed) => passed,
-            Outcome::Failed { reason, log } => panic!("{reason}\nThe log is {}", log.display()),
-        }
-    }
-}
-
-pub fn chosen_bug() -> Option<Bug> {
-    let name = std::env::var(BUG).ok()?;
-    let found = BUGS.into_iter().find(|bug| format!("{bug:?}") == name);
-    Some(found.unwrap_or_else(|| panic!("{BUG} must be one of {BUGS:?}")))
-}
-
-pub fn run(seed: u64, bug: Option<Bug>, length: Length) -> Outcome {
+/// Panics if the seed fails.
+pub fn run(seed: u64, length: Length) -> Passed {
     let folder = skep_tests::target_dir().join("simulation");
     fs::create_dir_all(&folder).unwrap();
-    let bug = bug.map(|bug| format!("{bug:?}"));
     let is_short = length == Length::Short;
     let suffix = if is_short { "-short" } else { "" };
-    let log = folder.join(format!("{}-{seed}{suffix}.log", bug.as_deref().unwrap_or("seed")));
+    let log = folder.join(format!("seed-{seed}{suffix}.log"));
     let file = File::create(&log).unwrap();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -86,8 +48,7 @@ pub fn run(seed: u64, bug: Option<Bug>, length: Length) -> Outcome {
     command
         .env("PATH", "/nowhere")
         .env(SEED, seed.to_string())
-        .envs(is_short.then_some((SHORT, "1")))
-        .envs(bug.map(|bug| (BUG, bug)));
+        .envs(is_short.then_some((SHORT, "1")));
     command.envs(std::env::vars().filter(|(name, _)| name == "RUST_LOG" || name == "RUST_BACKTRACE"));
     // SAFETY: `isolate` makes only system calls.
     unsafe {
@@ -106,15 +67,15 @@ pub fn run(seed: u64, bug: Option<Bug>, length: Length) -> Outcome {
         let reason = last
             .strip_prefix(FAILED)
             .map_or_else(|| status.to_string(), str::to_string);
-        return Outcome::Failed { reason, log };
+        panic!("{reason}\nThe log is {}", log.display());
     };
     if std::env::var_os("RUST_LOG").is_none() {
         fs::remove_file(&log).unwrap();
     }
-    Outcome::Passed(Passed {
+    Passed {
         checked: checked.parse().unwrap(),
         digest: digest.parse().unwrap(),
-    })
+    }
 }
 
 fn isolate() -> nix::Result<()> {
@@ -151,9 +112,6 @@ fn isolate() -> nix::Result<()> {
 pub fn simulate() {
     let Ok(seed) = std::env::var(SEED) else { return };
     let mut chance = Chance::new(seed.parse().unwrap());
-    if let Some(bug) = chosen_bug() {
-        plant(bug);
-    }
     let length = std::env::var_os(SHORT).map_or(Length::Full, |_| Length::Short);
     begin_log();
     rustls::crypto::ring::default_provider()

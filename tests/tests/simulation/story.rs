@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_orchestrator::planted::{Bug, is_planted};
 use skep_sim::Chance;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -50,7 +49,6 @@ pub async fn tell(chance: Chance, length: Length) -> u64 {
         kernel::with(|kernel| {
             let disk = &mut kernel.machine(host.id).disk;
             disk.delay = Duration::from_millis(world.plan.disk_ms);
-            disk.skips_syncs = is_planted(Bug::SkippedFsync);
         });
         engine::start(&world, host.id);
         host.start();

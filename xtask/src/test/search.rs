@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use skep_tests::command;
 
+use super::bugs;
 use crate::step;
 
 /// More threads than any topic has parts, so that all parts run side by side.
@@ -26,6 +27,9 @@ pub struct Options {
     /// For a search: runs for this long, from the seed where the last run stopped. The totals are in target/searches.
     #[arg(long, value_name = "M")]
     minutes: Option<u64>,
+    /// For a search: plants this bug of tests/bugs (or `all`) in a copy of the tree, and fails unless the search finds it.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["part", "minutes"])]
+    bug: Option<String>,
 }
 
 impl Options {
@@ -34,12 +38,15 @@ impl Options {
     }
 
     pub fn is_long(&self) -> bool {
-        self.minutes.is_some()
+        self.minutes.is_some() || self.bug.is_some()
     }
 }
 
 /// `unit_tests` returns the cargo command that runs the unit tests.
 pub fn run(topic: &str, options: &Options, unit_tests: impl Fn() -> Command) -> Result<()> {
+    if let Some(name) = &options.bug {
+        return bugs::run(topic, name, options.seed.unwrap_or(1), unit_tests);
+    }
     step::loud("build the tests", unit_tests().arg("--no-run"))?;
     let prefix = format!("search_{topic}_");
     let listed = command::run(

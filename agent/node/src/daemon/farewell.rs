@@ -9,7 +9,6 @@ use std::time::Duration;
 use skep_host::causes::chain;
 use skep_manager::ClientError;
 use skep_model::Code;
-use skep_orchestrator::planted::{Bug, is_planted};
 use tokio::time::{Instant, sleep};
 
 use crate::common::View;
@@ -43,8 +42,7 @@ pub(super) async fn tell(view: &View, progress: impl Fn(String)) -> Result<(), S
 
 fn is_one_of_several_managers(view: &View) -> bool {
     if let Some(manager) = view.manager() {
-        let is_silent = is_planted(Bug::SilentLeave) && manager.leader().borrow().is_none();
-        return manager.has_peers() && !is_silent;
+        return manager.has_peers();
     }
     // The manager does not start, or was promoted a moment ago.
     let told = view

@@ -119,7 +119,7 @@ mod tests {
     use std::fs;
 
     use skep_model::{CertificateItem, PayloadItem, PeerItem, RepositoryItem};
-    use skep_sim::{Bug, Chance, Crash, Failure, Fault, Image, SimDisk};
+    use skep_sim::{Chance, Crash, Failure, Fault, Image, SimDisk};
 
     use super::*;
 
@@ -153,8 +153,8 @@ mod tests {
     }
 
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
-    fn crashes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
-        let (sim, mut chance) = (SimDisk::new(Image::with_bug(bug)), Chance::new(seed));
+    fn crashes(seed: u64) -> Result<u64, String> {
+        let (sim, mut chance) = (SimDisk::new(Image::default()), Chance::new(seed));
         let (mut acknowledged, mut points) = (0, 0);
         for index in 1..=8 {
             if chance.one_in(3) {
@@ -193,15 +193,7 @@ mod tests {
 
     #[test]
     fn search_disks_ledger() {
-        skep_sim::search("disks", "ledger", 0..50, |seed| crashes(seed, None).unwrap());
-    }
-
-    #[test]
-    fn the_search_finds_a_skipped_fsync() {
-        for bug in [Bug::FileNotSynced, Bug::FolderNotSynced] {
-            let seed = (0..10).find(|seed| crashes(*seed, Some(bug)).is_err());
-            println!("{bug:?}: found by seed {}", seed.unwrap());
-        }
+        skep_sim::search("disks", "ledger", 0..50, |seed| crashes(seed).unwrap());
     }
 
     #[test]

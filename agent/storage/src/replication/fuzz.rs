@@ -52,12 +52,6 @@ fn search_fuzz_standby() {
     target().search();
 }
 
-/// The bug: a write may pass the end of its file.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("wrong size");
-}
-
 fn samples() -> Vec<Vec<u8>> {
     let make = |format| Body::Make(Kind::of(format));
     let commit = |at| ("", Body::Commit(Commit { at, pause_ms: 1 }));

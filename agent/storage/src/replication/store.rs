@@ -349,10 +349,6 @@ fn inside(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
     if length == 0 {
         return Err(Error::Protocol("it changes an empty part of its file"));
     }
-    #[cfg(test)]
-    if skep_fuzz::is_planted() {
-        return Ok(offset..offset.saturating_add(length));
-    }
     let end = offset.checked_add(length).filter(|end| *end <= file.size);
     Ok(offset..end.ok_or(Error::Protocol("it writes beyond the end of its file"))?)
 }

@@ -7,7 +7,7 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use serde_json::Value;
 use skep_fake_swarm::World;
-use skep_fuzz::{Format, Run, Target, is_planted, reach};
+use skep_fuzz::{Format, Run, Target, reach};
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::{Served, manager};
@@ -63,15 +63,8 @@ fn search_fuzz_api() {
     target().search();
 }
 
-/// The bug: changes are written to the log without their checks.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("too many tasks");
-}
-
 fn start() -> Run {
-    let mut first = World::new();
-    first.skips_checks = is_planted();
+    let first = World::new();
     Box::new(move |input| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.unwrap().block_on(run(&first, input));

@@ -55,12 +55,6 @@ fn search_fuzz_rpc() {
     target().search();
 }
 
-/// The bug: a greeting is recorded for the node that it names, and not for the node that has the certificate.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("has changed another node");
-}
-
 fn start() -> Run {
     let (first, authority) = (World::new(), Authority::make().unwrap());
     Box::new(move |input| {

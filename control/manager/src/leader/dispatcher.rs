@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_model::*;
-use skep_orchestrator::planted::{Bug, is_planted};
 use skep_orchestrator::size;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Notify, mpsc};
@@ -117,7 +116,7 @@ impl Dispatcher {
     /// Takes sessions from now on. `news` is the queue of what nodes said. What is left there of an earlier term is dropped: the node
     /// may have died or moved since, and says everything again in its next session.
     pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
-        while !is_planted(Bug::OldReports) && news.try_recv().is_ok() {}
+        while news.try_recv().is_ok() {}
         let mut inner = self.inner.lock();
         *inner = Inner {
             since: Some(Instant::now()),

@@ -14,7 +14,6 @@ use openraft::ChangeMembers;
 use parking_lot::{Mutex, MutexGuard};
 use skep_common::chain;
 use skep_model::{Node, ReportNode, Role};
-use skep_orchestrator::planted::{Bug, is_planted};
 use tokio::time::{Instant, timeout};
 
 use super::members::{MemberError, Members};
@@ -152,8 +151,7 @@ impl Joins {
         let (raft_id, term) = (node.raft_id, self.group.term());
         let taken = self.attempts.ask(raft_id, term);
         self.place(node, member).await?;
-        let is_early = is_planted(Bug::EarlyVoter);
-        if is_early || timeout(WAIT, caught_up(&self.group, raft_id)).await == Ok(true) {
+        if timeout(WAIT, caught_up(&self.group, raft_id)).await == Ok(true) {
             let _turn = self.members.turn().await;
             self.check_wanted(node)?;
             if self.pulses.can_add(raft_id).await {

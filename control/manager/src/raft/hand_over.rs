@@ -1,13 +1,11 @@
 //! Transfers leadership before the leader stops or is demoted, so that nobody waits for an election (Ongaro's thesis, 3.10). Chooses
 //! the successor, and sets the timeout of each step. Writes that arrive meanwhile wait for the next leader.
 
-use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use skep_common::chain;
 use skep_model::Role;
-use skep_orchestrator::planted::{Bug, is_planted};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::{Instant, timeout};
 
@@ -65,16 +63,11 @@ impl HandOver {
         let Some((raft_id, successor)) = successor(group).await else {
             return false;
         };
-        let quiet = Quiet::begin(group, &self.has_yielded);
-        let (_quiet, unguarded) = match is_planted(Bug::HalfHandOver) {
-            true => (None, Some(ManuallyDrop::new(quiet))),
-            false => (Some(quiet), None),
-        };
+        let _quiet = Quiet::begin(group, &self.has_yielded);
         tokio::time::sleep(CORE_LEASE).await;
         self.yielded_term.store(group.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
         let is_done = ask_successor(group, raft_id, &successor).await;
-        drop(unguarded.map(ManuallyDrop::into_inner));
         tracing::info!(to = successor.node_id, is_done, "handed the lead over");
         is_done
     }

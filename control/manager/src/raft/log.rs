@@ -21,7 +21,6 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
 use redb::DatabaseError;
-use skep_orchestrator::planted::{Bug, is_planted};
 use tokio::sync::{oneshot, watch};
 
 use super::halt::Halt;
@@ -74,8 +73,6 @@ impl LogStore {
             halt: Halt::default(),
             #[cfg(test)]
             delay: disk::Delay::default(),
-            #[cfg(test)]
-            path: path.to_path_buf(),
         };
         shared.prepare(path, must_exist)?;
         if is_new {
@@ -99,10 +96,6 @@ impl LogStore {
     /// openraft 0.9 purges the log while it still installs a snapshot from the leader. If a crash or a full disk then kept the snapshot
     /// from being stored, this manager would have neither the entries nor the snapshot.
     pub fn purge_behind(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
-        #[cfg(test)]
-        if self.shared.has(skep_sim::Bug::PurgeDoesNotWait) {
-            return;
-        }
         self.snapshot_end = Some(snapshot_end);
     }
 
@@ -262,9 +255,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        if is_planted(Bug::UnstoredVote) {
-            return Ok(());
-        }
         let vote = *vote;
         self.submit(|done| Op::Vote { vote, done })
             .await

@@ -242,8 +242,6 @@ impl SnapshotFile {
         let _writing = self.writing.lock();
         let end = record.meta.last_log_id.map(LogId::from);
         let is_outdated = end < *self.end.borrow();
-        #[cfg(test)]
-        let is_outdated = is_outdated && !skep_sim::is_planted(&self.path, skep_sim::Bug::OldSnapshotWins);
         if is_outdated {
             return Ok(());
         }

@@ -20,7 +20,6 @@ use openraft::raft::{
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
 use skep_model::MAX_MESSAGE;
-use skep_orchestrator::planted::{Bug, is_planted};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -366,12 +365,7 @@ impl RaftNetwork<TypeConfig> for Connection {
                 answer => return Ok(answer),
             }
         }
-        match self.append(&rpc, rpc.prev_log_id, &rpc.entries).await {
-            Err(RPCError::Network(_)) if is_planted(Bug::CommitWithoutQuorum) => {
-                Ok(AppendEntriesResponse::Success)
-            }
-            answer => answer,
-        }
+        self.append(&rpc, rpc.prev_log_id, &rpc.entries).await
     }
 
     async fn install_snapshot(

@@ -10,7 +10,6 @@ use prost::Message;
 use skep_common::chain;
 use skep_model::Code;
 use skep_model::*;
-use skep_orchestrator::planted::{Bug, is_planted};
 use skep_orchestrator::refusal::refuse;
 use skep_orchestrator::{check, level};
 use tokio::time::{Instant, sleep};
@@ -299,7 +298,7 @@ impl Proposer {
         if let Some(term) = self.settled_term() {
             // Whatever was answered to anybody is applied here.
             let index = self.group.state().borrow().index;
-            let is_confirmed = is_planted(Bug::StaleRead) || self.pulses.is_confirmed(term).await;
+            let is_confirmed = self.pulses.is_confirmed(term).await;
             return Ok(is_confirmed.then_some(index));
         }
         match self.group.raft().get_read_log_id().await {

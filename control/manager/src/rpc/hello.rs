@@ -72,11 +72,6 @@ impl Hello {
     /// The change that records this greeting in the swarm's state.
     pub(crate) fn report(&self, node_id: &str) -> ReportNode {
         let told = |text: &String| (!text.is_empty()).then(|| text.clone());
-        #[cfg(test)]
-        let node_id = match &self.description {
-            Some(description) if skep_fuzz::is_planted() => description.hostname.as_str(),
-            _ => node_id,
-        };
         ReportNode {
             id: node_id.to_string(),
             state: Some(self.state() as i32),

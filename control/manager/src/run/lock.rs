@@ -28,11 +28,6 @@ pub fn relock(
         }
         .map_err(RunError::Lock)
     };
-    #[cfg(test)]
-    if skep_sim::is_planted(state_dir, skep_sim::Bug::RelockInTwoSteps) {
-        lock_with(&[new])?;
-        return Ok(identity.store(state_dir, new)?);
-    }
     lock_with(&[old, new])?;
     identity.store(state_dir, new)?;
     lock_with(&[new])

@@ -12,7 +12,6 @@ use skep_model::*;
 use super::entry::{Answer, At, in_sequence};
 use super::{join_token, probe_key, retire, volume_records};
 use crate::newest::newest;
-use crate::planted::{Bug, is_planted};
 use crate::refusal::{blocked, duplicate, invalid, not_found};
 use crate::state::{By, ClusterState, REST, Rested};
 use crate::volume::replication::failover;
@@ -72,9 +71,6 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
             availability: former.spec.availability.max(node.spec.availability),
             ..former.spec.clone()
         };
-    }
-    if is_planted(Bug::ReusedId) {
-        state.last_raft_id = state.nodes.values().map(|node| node.raft_id).max().unwrap_or(0);
     }
     if node.spec.role() == Role::Manager {
         state.last_raft_id += 1;

@@ -16,7 +16,6 @@ use crate::gateway::{self, bindings};
 use crate::network::ingress::{address_of, scope_of};
 use crate::network::ports::check_room;
 use crate::payload::check_references;
-use crate::planted::{Bug, is_planted};
 use crate::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::state::*;
 
@@ -159,9 +158,7 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
         Ok(mut service) => {
             service.previous_spec = None;
             // A client that read the service before the rollback must read it again, so that it cannot save the failed spec.
-            if !is_planted(Bug::FailedSpecReturns) {
-                service.asked_version = at.index;
-            }
+            service.asked_version = at.index;
             service.update_progress = None;
             rest_vips(state, at, old, &service);
             service

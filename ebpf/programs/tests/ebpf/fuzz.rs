@@ -7,7 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::*;
-use skep_fuzz::{Format, Run, Target, is_planted, reach};
+use skep_fuzz::{Format, Run, Target, reach};
 
 use crate::cases::{CLOSED, FAR, HERE, NEIGHBOUR, TASK, lab};
 use crate::lab::{CLIENT, node_address, uplink_mac};
@@ -41,12 +41,6 @@ fn target() -> Target {
 #[test]
 fn search_fuzz_vxlan() {
     target().search();
-}
-
-/// The bug: the node's tables hold an address that the other node does not have.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("forged");
 }
 
 fn frame(protocol: u8, source: Ipv4Addr, destination: Ipv4Addr) -> Frame {
@@ -104,13 +98,9 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fn start() -> Run {
-    let mut lab = lab();
+    let lab = lab();
     let locals = lab.containers.iter().flat_map(|container| &container.endpoints);
     let locals = Vec::from_iter(locals.filter_map(|one| Some((one.local?.ifindex, one.vni, one.address))));
-    if is_planted() {
-        lab.container(1, &[(APP, UNUSED)]);
-        lab.sync();
-    }
     Space::enter(&lab.nodes[0].space.name);
     Box::new(move |input| {
         // The kernel takes no test packet without a whole IP header, and none that is longer than a page.

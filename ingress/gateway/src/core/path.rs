@@ -36,10 +36,6 @@ impl<'a> Reading<'a> {
 
     /// The path as the most careless server reads it. See [`loosen`].
     pub fn loose(&self) -> &str {
-        #[cfg(test)]
-        if skep_fuzz::is_planted() {
-            return &self.exact;
-        }
         let loose = self.loose.get_or_init(|| match loosen(&self.exact) {
             Cow::Borrowed(_) => None,
             Cow::Owned(path) => Some(path),

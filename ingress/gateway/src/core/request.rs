@@ -181,10 +181,6 @@ pub fn edited<'a>(
 }
 
 pub fn header_name(text: &str) -> Result<HeaderName, String> {
-    #[cfg(test)]
-    if skep_fuzz::is_planted() {
-        return Ok(text.parse().expect("the name of a header"));
-    }
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{text}` is no name of a header"))
 }
 

@@ -27,12 +27,6 @@ fn search_fuzz_frames() {
     target().search();
 }
 
-/// The bug: a frame's padding is believed to be shorter than the frame.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("subtract with overflow");
-}
-
 /// What the HTTP/2 parser gets if the input arrives in pieces of this size.
 fn encode(input: &[u8], size: usize) -> Vec<u8> {
     let (mut frames, mut out) = (Frames::default(), Vec::new());

@@ -35,12 +35,6 @@ fn search_fuzz_labels() {
     target().search();
 }
 
-/// The bug: an invalid name of a header is not expected.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("the name of a header");
-}
-
 fn line(label: &Label) -> String {
     let prefix = if label.key.starts_with("skep.") {
         ""

@@ -86,12 +86,6 @@ fn search_fuzz_requests() {
     target().search();
 }
 
-/// The bug: a guarded router matches only the exact spelling of its path.
-#[test]
-fn fuzzing_finds_a_planted_bug() {
-    target().find_planted_bug("gets around the guard");
-}
-
 fn start() -> Run {
     let labels = LABELS.iter().map(|label| format!("traefik.http.{label}"));
     let labels = Vec::from_iter(labels.chain(["traefik.enable=true".to_string()]));

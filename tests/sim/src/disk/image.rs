@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::file::File;
-use crate::bug::Bug;
 use crate::chance::Chance;
 
 /// The number of a file or folder.
@@ -48,7 +47,6 @@ pub struct Image {
     files: BTreeMap<Inode, Arc<File>>,
     names: Arc<Names>,
     last_inode: Inode,
-    pub(super) bug: Option<Bug>,
 }
 
 #[derive(Clone, Default)]
@@ -68,14 +66,6 @@ fn apply(names: &mut BTreeMap<Name, Inode>, change: &Change) {
 }
 
 impl Image {
-    /// An empty file system. The bug stays planted after crashes.
-    pub fn with_bug(bug: Option<Bug>) -> Image {
-        Image {
-            bug,
-            ..Image::default()
-        }
-    }
-
     /// What the next process finds after a crash at this moment.
     pub fn after(&self, crash: Crash, chance: &mut Chance) -> Image {
         if crash == Crash::Killed {

@@ -101,8 +101,6 @@ pub(super) struct Shared {
     pub(super) halt: Halt,
     #[cfg(test)]
     pub(super) delay: Delay,
-    #[cfg(test)]
-    pub(super) path: PathBuf,
 }
 
 /// For tests: how much longer every write takes, in milliseconds.
@@ -129,11 +127,6 @@ impl Delay {
 pub(super) type Bounds = (Bound<u64>, Bound<u64>);
 
 impl Shared {
-    #[cfg(test)]
-    pub(super) fn has(&self, bug: skep_sim::Bug) -> bool {
-        skep_sim::is_planted(&self.path, bug)
-    }
-
     /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
     ///
     /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages
@@ -142,10 +135,6 @@ impl Shared {
     pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
         let mut transaction = self.database.begin_write().map_err(database("begin a write"))?;
         transaction.set_two_phase_commit(true);
-        #[cfg(test)]
-        if self.has(skep_sim::Bug::OnePhaseCommit) {
-            transaction.set_two_phase_commit(false);
-        }
         Ok(transaction)
     }
 

@@ -15,10 +15,6 @@ pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
 
 /// Opens an existing log, and checks every page.
 pub(super) fn open(path: &Path) -> Result<Database, LogError> {
-    #[cfg(test)]
-    if skep_sim::is_planted(path, skep_sim::Bug::StartDoesNotSync) {
-        return database(path);
-    }
     // The last process may have died between a rename in this folder and the folder's fsync. This process will rely on what it sees.
     disk::sync_name(path).on_file("sync the folder of", path)?;
     database(path)
@@ -36,10 +32,6 @@ pub(super) fn put_in_place(path: &Path) -> Result<(), LogError> {
 }
 
 fn draft_of(path: &Path) -> PathBuf {
-    #[cfg(test)]
-    if skep_sim::is_planted(path, skep_sim::Bug::LogMadeInPlace) {
-        return path.to_path_buf();
-    }
     disk::draft_of(path)
 }
 

@@ -16,10 +16,6 @@ impl LogStore {
     ///
     /// openraft does this too, but compares terms first. It would keep the shorter log of a former leader, and append after a gap.
     pub fn catch_up_with(&self, snapshot_end: LogId) -> Result<(), LogError> {
-        #[cfg(test)]
-        if self.shared.has(skep_sim::Bug::GapAfterSnapshot) {
-            return Ok(());
-        }
         if self
             .shared
             .last()?

@@ -114,8 +114,6 @@ fn commit(shared: &Shared, batch: &[Op], committed: Option<LogId>) -> Result<(),
     let transaction = shared.begin()?;
     for op in batch {
         match op {
-            #[cfg(test)]
-            Op::Vote { .. } if shared.has(skep_sim::Bug::VoteNotStored) => {}
             Op::Vote { vote, .. } => put_meta(shared, &transaction, VOTE, &VoteRecord::from(*vote))?,
             Op::Append { entries, .. } => append(shared, &transaction, entries)?,
             Op::Truncate { from, .. } => remove(&transaction, *from..=u64::MAX)?,

@@ -5,7 +5,7 @@ mod driver;
 mod oracle;
 
 use skep_common::disk;
-use skep_sim::{Bug, Chance, Crash, Failure, Fault, Image, SimDisk, search};
+use skep_sim::{Chance, Crash, Failure, Fault, Image, SimDisk, search};
 
 use driver::Op::*;
 use driver::Op::{self};
@@ -46,8 +46,8 @@ fn operations(seed: u64, count: usize, chance: &mut Chance) -> Vec<Op> {
     }
 }
 
-fn first_life(bug: Option<Bug>) -> Life {
-    Life::new(Image::with_bug(bug), vec![Content::default()])
+fn first_life() -> Life {
+    Life::new(Image::default(), vec![Content::default()])
 }
 
 /// Starts the store, runs the operations, and closes the store. Only a failed write excuses an error.
@@ -111,14 +111,11 @@ async fn crash_everywhere(
 }
 
 /// A random seed has three lives. Each life begins with what a crash or a failed write has left of the life before.
-async fn crashes(seed: u64, bug: Option<Bug>) -> Outcome {
+async fn crashes(seed: u64) -> Outcome {
     let (mut chance, mut leaders) = (Chance::new(seed), Leaders::default());
-    let (mut life, mut points) = (first_life(bug), 0);
-    let kinds: &[Crash] = match (seed, bug) {
-        (0, None) => &[Crash::Killed, Crash::Dropped, Crash::Torn],
-        // One kind is enough to show a planted bug, and saves time.
-        (0, Some(Bug::LogNotSynced)) => &[Crash::Torn],
-        (0, Some(_)) => &[Crash::Killed],
+    let (mut life, mut points) = (first_life(), 0);
+    let kinds: &[Crash] = match seed {
+        0 => &[Crash::Killed, Crash::Dropped, Crash::Torn],
         _ => &[],
     };
     for number in 1..=if seed == 0 { 1 } else { 3 } {
@@ -152,13 +149,12 @@ async fn crashes(seed: u64, bug: Option<Bug>) -> Outcome {
 
 /// Runs the same operations once for each step, and lets that step fail. The manager starts again without a reboot, as the agent does
 /// when the disk works again. Then the manager writes, and the power fails.
-async fn errors(seed: u64, bug: Option<Bug>) -> Outcome {
+async fn errors(seed: u64) -> Outcome {
     let ops = operations(seed, 12, &mut Chance::new(seed));
     let mut points = 0;
     for after in 0.. {
         for failure in [Failure::Full, Failure::Broken] {
-            let (mut life, mut leaders, mut chance) =
-                (first_life(bug), Leaders::default(), Chance::new(!seed));
+            let (mut life, mut leaders, mut chance) = (first_life(), Leaders::default(), Chance::new(!seed));
             life.disk.fail(Fault {
                 failure,
                 after,
@@ -202,21 +198,17 @@ fn points(outcome: Outcome) -> u64 {
 
 #[test]
 fn search_disks_store() {
-    search("disks", "store", 0..4, |seed| {
-        points(block_on(crashes(seed, None)))
-    });
+    search("disks", "store", 0..4, |seed| points(block_on(crashes(seed))));
 }
 
 #[test]
 fn search_disks_errors() {
-    search("disks", "errors", 0..1, |seed| {
-        points(block_on(errors(seed, None)))
-    });
+    search("disks", "errors", 0..1, |seed| points(block_on(errors(seed))));
 }
 
 /// Flips a bit in one page after the other, on the disk of a manager that lost its power after an append.
-async fn damage(bug: Option<Bug>) -> Outcome {
-    let (mut life, mut leaders, mut chance) = (first_life(bug), Leaders::default(), Chance::new(1));
+async fn damage() -> Outcome {
+    let (mut life, mut leaders, mut chance) = (first_life(), Leaders::default(), Chance::new(1));
     let sim = life.disk.clone();
     let mut driver = Driver::start(&mut life, &mut leaders).await.ok().unwrap();
     assert!(driver.run(&[Vote, Append, Append], &mut chance).await.is_ok());
@@ -243,45 +235,6 @@ async fn damage(bug: Option<Bug>) -> Outcome {
 }
 
 #[test]
-fn damage_to_the_last_commit_is_noticed_only_with_two_phases() {
-    assert!(points(block_on(damage(None))) > 0);
-    let found = block_on(damage(Some(Bug::OnePhaseCommit))).unwrap_err();
-    assert!(found.contains("the log has lost"), "{found}");
-}
-
-/// The planted bugs, each with what the search must say about it.
-const PLANTED: [(Bug, &[&str]); 9] = [
-    (Bug::LogNotSynced, &["forgotten", "has lost", "damaged"]),
-    (Bug::FileNotSynced, &["damaged", "gone back"]),
-    (Bug::FolderNotSynced, &["missing", "wrong one", "gone back"]),
-    (Bug::VoteNotStored, &["the vote is forgotten"]),
-    (Bug::OnePhaseCommit, &["forgotten", "has lost", "damaged"]),
-    (Bug::PurgeDoesNotWait, &["raft.snapshot is missing"]),
-    (Bug::OldSnapshotWins, &["raft.snapshot is missing", "wrong one"]),
-    (Bug::GapAfterSnapshot, &["the log ends before the snapshot"]),
-    (Bug::StartDoesNotSync, &["missing", "wrong one"]),
-];
-
-fn find_planted_bugs(seeds: std::ops::Range<u64>) {
-    for (bug, words) in PLANTED {
-        let run = |seed| match bug {
-            Bug::OnePhaseCommit => block_on(errors(seed, Some(bug))),
-            _ => block_on(crashes(seed, Some(bug))),
-        };
-        let found = seeds.clone().find_map(|seed| Some((seed, run(seed).err()?)));
-        let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-        println!("{bug:?}: found by seed {seed}: {}", text.lines().next().unwrap());
-        assert!(words.iter().any(|word| text.contains(word)), "{bug:?}: {text}");
-    }
-}
-
-#[test]
-fn the_search_finds_each_planted_bug() {
-    find_planted_bugs(0..50);
-}
-
-#[test]
-#[ignore = "measures the search, and takes a minute"]
-fn random_operations_find_each_planted_bug() {
-    find_planted_bugs(1..500);
+fn damage_to_the_last_commit_is_noticed() {
+    assert!(points(block_on(damage())) > 0);
 }

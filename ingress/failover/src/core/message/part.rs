@@ -270,10 +270,6 @@ impl Part {
     pub fn read(reader: &mut Reader<'_>) -> Option<Option<Self>> {
         let [kind] = reader.take::<1>()?;
         let length = usize::from(reader.u16()?);
-        #[cfg(test)]
-        if skep_fuzz::is_planted() {
-            std::hint::black_box(&reader.0[..length]);
-        }
         let (body, rest) = reader.0.split_at_checked(length)?;
         reader.0 = rest;
         let mut body = Reader(body);

@@ -87,10 +87,6 @@ fn length(frame: &[u8]) -> usize {
 fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
     let (mut start, mut end) = (HEAD, frame.len());
     if frame[4] & PADDED != 0 {
-        #[cfg(test)]
-        if skep_fuzz::is_planted() {
-            std::hint::black_box(end - usize::from(*frame.get(start)?));
-        }
         end = end.checked_sub(usize::from(*frame.get(start)?))?;
         start += 1;
     }

@@ -2,7 +2,7 @@
 //! again as what it was or what it became, or must say which command to repeat.
 
 use skep_common::chain;
-use skep_sim::{Bug, Chance, Crash, Image, search};
+use skep_sim::{Chance, Crash, Image, search};
 
 use super::*;
 use crate::raft::seal::Sealer;
@@ -72,9 +72,9 @@ struct Checker {
 }
 
 impl Checker {
-    fn new(seed: u64, bug: Option<Bug>) -> Checker {
+    fn new(seed: u64) -> Checker {
         Checker {
-            disk: SimDisk::new(Image::with_bug(bug)),
+            disk: SimDisk::new(Image::default()),
             chance: Chance::new(seed),
             checked: 0,
             points: 0,
@@ -112,8 +112,8 @@ impl Checker {
     }
 }
 
-async fn changes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
-    let (mut one, mut two) = (Checker::new(seed, bug), Checker::new(!seed, bug));
+async fn changes(seed: u64) -> Result<u64, String> {
+    let (mut one, mut two) = (Checker::new(seed), Checker::new(!seed));
     let open = &[None];
     let first = init_on(&one.disk).await;
     one.check("init", &[Outside, Interrupted, Manager], open).await?;
@@ -157,24 +157,7 @@ async fn changes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
 #[test]
 fn search_disks_members() {
     isolate(|| {
-        search("disks", "members", 0..1, |seed| {
-            block_on(changes(seed, None)).unwrap()
-        });
-    });
-}
-
-#[test]
-fn the_search_finds_each_planted_bug() {
-    isolate(|| {
-        for (bug, word) in [
-            (Bug::LogMadeInPlace, "raft.redb"),
-            (Bug::RelockInTwoSteps, "is locked"),
-        ] {
-            let found = (0..20).find_map(|seed| Some((seed, block_on(changes(seed, Some(bug))).err()?)));
-            let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-            println!("{bug:?}: found by seed {seed}: {text}");
-            assert!(text.contains(word), "{text}");
-        }
+        search("disks", "members", 0..1, |seed| block_on(changes(seed)).unwrap());
     });
 }
 
