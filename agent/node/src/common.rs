@@ -13,7 +13,7 @@ use skep_ebpf_loader::Hook;
 use skep_host::core::nat::Nat;
 use skep_host::docker_socket;
 use skep_host::setting::Setting;
-use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, VisitOrder};
+use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::desired::{Desired, Statuses};
 use skep_model::{Managers, NodeDescription};
 use skep_monitoring::{DataRoot, HostContext};
@@ -136,7 +136,7 @@ pub struct View {
     pub condition: watch::Sender<Condition>,
     /// Orders to fetch a connection for a move or a copy of volumes from a manager. Written by the session. If the queue is full, the oldest
     /// order is lost, and the source connects again.
-    pub relays: broadcast::Sender<VisitOrder>,
+    pub relays: broadcast::Sender<TunnelRequest>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,
     /// Counts writes to the state directory. A node that leaves waits for them before it empties the directory.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skep_api::container_log;
 use skep_host::causes::chain;
-use skep_manager::{LogOrder, LogPiece};
+use skep_manager::{LogChunk, LogRequest};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::common::View;
@@ -37,12 +37,12 @@ impl Logs {
     }
 
     /// Begins to send a log; answers at once.
-    pub fn send(&self, order: LogOrder) {
+    pub fn send(&self, order: LogRequest) {
         let logs = self.clone();
         tokio::spawn(async move { logs.view.shutdown.run_until_cancelled(logs.one(order)).await });
     }
 
-    async fn one(&self, order: LogOrder) {
+    async fn one(&self, order: LogRequest) {
         let (sender, pieces) = mpsc::channel(PIECES);
         let reading = async {
             self.read(&order, sender).await;
@@ -57,8 +57,8 @@ impl Logs {
         }
     }
 
-    async fn read(&self, order: &LogOrder, sender: mpsc::Sender<LogPiece>) {
-        let piece = |data: Vec<u8>, failure: String| LogPiece {
+    async fn read(&self, order: &LogRequest, sender: mpsc::Sender<LogChunk>) {
+        let piece = |data: Vec<u8>, failure: String| LogChunk {
             id: order.id.clone(),
             data,
             failure,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_api::Visit;
 use skep_common::blocking::in_place;
 use skep_host::causes::chain;
-use skep_manager::{Hello, NodeMessage, SessionConfig, SessionEvent, SessionHandle};
+use skep_manager::{NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle};
 use skep_model::desired::Desired;
 use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
@@ -47,7 +47,7 @@ struct Session {
     logs: Logs,
     visits: mpsc::Sender<Visit>,
     /// The last greeting that the client was given.
-    hello: Hello,
+    hello: NodeStatus,
     connected: bool,
     reported: Reported,
     acknowledged: u64,
@@ -59,12 +59,12 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
     let seen = SeenFile::new(&setup.state_dir, view.writes.clone());
     let mut session = Session {
         storage: Storage::new(&setup.state_dir, view.clone()),
-        hello: Hello {
+        hello: NodeStatus {
             address: view.address.clone(),
             data_path_address: view.data_path_address.clone(),
             newest_level: setup.newest_level,
             seen: in_place(|| seen.load()),
-            ..Hello::default()
+            ..NodeStatus::default()
         },
         view,
         seen,
@@ -180,7 +180,7 @@ impl Session {
         });
     }
 
-    fn current_hello(&self) -> Hello {
+    fn current_hello(&self) -> NodeStatus {
         let engine = self.view.description.borrow().clone();
         self.view.condition.borrow().hello(&self.hello, engine)
     }

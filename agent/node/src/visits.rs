@@ -3,13 +3,13 @@
 
 use skep_api::Visit;
 use skep_host::causes::chain;
-use skep_manager::VisitOrder;
+use skep_manager::TunnelRequest;
 use tokio::sync::mpsc;
 
 use crate::common::View;
 
 /// Begins to open a connection, and returns at once.
-pub fn open(view: &View, api: &mpsc::Sender<Visit>, order: VisitOrder) {
+pub fn open(view: &View, api: &mpsc::Sender<Visit>, order: TunnelRequest) {
     if !order.move_id.is_empty() {
         if view.relays.send(order).is_err() {
             tracing::debug!("a manager relays a move of volumes for which this node is not ready");

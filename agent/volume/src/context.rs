@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use skep_docker::engine::Engine;
-use skep_manager::{Clock, Identity, Manager, NodeClient, VisitOrder};
+use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::desired::{Desired, Statuses};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
@@ -27,7 +27,7 @@ pub struct NodeContext {
     pub desired: watch::Receiver<Desired>,
     pub statuses: watch::Receiver<Statuses>,
     /// Requests to fetch a relayed connection from a manager. The listener subscribes to them while it runs.
-    pub relays: broadcast::Sender<VisitOrder>,
+    pub relays: broadcast::Sender<TunnelRequest>,
     /// Held during each freeze, because the end of one freeze would thaw the containers of another.
     pub freezing: Arc<Mutex<()>>,
     /// Tracks writes to the state directory. A node that leaves waits for them before it empties the directory.

@@ -19,7 +19,7 @@ use serde_json::Value;
 use skep_common::chain;
 use skep_common::http::{open, speak};
 use skep_manager::Manager;
-use skep_manager::VisitOrder;
+use skep_manager::TunnelRequest;
 use skep_model::Task;
 use skep_orchestrator::state::{ClusterState, node_name, task_name};
 use tokio::net::unix::UCred;
@@ -44,7 +44,7 @@ pub enum Caller {
     /// With this user id, through `skep relay`.
     Relayed(u32),
     /// A manager, for a client of its own.
-    Manager(Arc<VisitOrder>),
+    Manager(Arc<TunnelRequest>),
 }
 
 pub enum Place {

@@ -37,8 +37,8 @@ pub use rpc::client::greet::{GreetError, greet};
 pub use rpc::client::{
     ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, session,
 };
-pub use rpc::hello::{Hello, Reach};
-pub use rpc::wire::{LogOrder, LogPiece, VisitOrder};
+pub use rpc::wire::{LogChunk, LogRequest, TunnelRequest};
+pub use rpc::wire::{NodeStatus, Reachability};
 
 // Connections between two nodes, for the transfer of volumes.
 pub use rpc::line::Line;

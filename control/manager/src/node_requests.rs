@@ -13,7 +13,7 @@ use crate::raft::types::Member;
 use crate::rpc::channel::within;
 use crate::rpc::inbox::Inbox;
 use crate::rpc::line::Line;
-use crate::rpc::wire::{LogOrder, OrderLog, OrderVisit, Ordered, VisitOrder};
+use crate::rpc::wire::{ForwardLogRequest, ForwardResponse, ForwardTunnelRequest, LogRequest, TunnelRequest};
 
 /// How long the leader may take to give a node an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,19 +63,19 @@ impl Orders {
         query: &str,
     ) -> Result<NodeLog, LogError> {
         let place = self.logs.wait_for(node_id);
-        let request = OrderLog {
+        let request = ForwardLogRequest {
             node_id: node_id.to_string(),
-            order: LogOrder {
+            request: Some(LogRequest {
                 id: place.id().to_string(),
                 container_id: container_id.to_string(),
                 query: query.to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
-            },
+            }),
         };
         let told = self.tell_node(|leader| {
             let (client, request) = (self.group.peers().logs(&leader), request.clone());
-            async move { client?.order(within(request, ORDER_TIMEOUT)).await }
+            async move { client?.forward(within(request, ORDER_TIMEOUT)).await }
         });
         let away = || LogError::NodeAway(node_id.to_string());
         if !told.await.map_err(|_| LogError::NoLeader)? {
@@ -91,29 +91,29 @@ impl Orders {
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<Line>, ControlError> {
-        let order = VisitOrder {
+        let order = TunnelRequest {
             container_id: container_id.to_string(),
             uid,
-            ..VisitOrder::default()
+            ..TunnelRequest::default()
         };
         self.open(node_id, order).await
     }
 
     /// Has a node open a connection to this manager. `order` says what for. `None`: the node is not available.
-    pub async fn open(&self, node_id: &str, order: VisitOrder) -> Result<Option<Line>, ControlError> {
+    pub async fn open(&self, node_id: &str, order: TunnelRequest) -> Result<Option<Line>, ControlError> {
         let place = self.visits.wait_for(node_id);
-        let request = OrderVisit {
+        let request = ForwardTunnelRequest {
             node_id: node_id.to_string(),
-            order: VisitOrder {
+            request: Some(TunnelRequest {
                 id: place.id().to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
                 ..order
-            },
+            }),
         };
         let told = self.tell_node(|leader| {
             let (client, request) = (self.group.peers().visits(&leader), request.clone());
-            async move { client?.order(within(request, ORDER_TIMEOUT)).await }
+            async move { client?.forward(within(request, ORDER_TIMEOUT)).await }
         });
         match told.await? {
             true => Ok(place.begun().await),
@@ -124,13 +124,13 @@ impl Orders {
     /// Has the leader give a node an order, by `call`. False: the node does not hear it.
     async fn tell_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
     where
-        F: Future<Output = Result<tonic::Response<Ordered>, tonic::Status>> + Send,
+        F: Future<Output = Result<tonic::Response<ForwardResponse>, tonic::Status>> + Send,
     {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let leader = self.proposer.wait_leader(deadline).await?;
             match tokio::time::timeout(ORDER_TIMEOUT, call(leader.member())).await {
-                Ok(Ok(reply)) if reply.get_ref().leads => return Ok(reply.get_ref().told),
+                Ok(Ok(reply)) if reply.get_ref().is_leader => return Ok(reply.get_ref().delivered),
                 Ok(Ok(_)) | Ok(Err(_)) | Err(_) => {}
             }
             if Instant::now() > deadline {

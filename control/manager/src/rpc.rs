@@ -1,4 +1,4 @@
-//! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/build.rs` lists the calls and who may use them.
+//! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/manager/proto/` lists the calls and who may use them.
 //!
 //! In reading order:
 //! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel),

@@ -1,4 +1,4 @@
-//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as managers. `control/build.rs`
+//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as managers. `control/manager/proto/`
 //! lists the methods. Errors such as "the node was removed from the swarm" and "the node's certificate ended on ..." come from here.
 //!
 //! The replicated state decides what a caller may do. A certificate only proves which node is calling, because a demoted or removed

@@ -155,10 +155,10 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
         managers: watch::channel(managers).1,
         clock: Clock::default(),
     };
-    let hello = Hello {
+    let hello = NodeStatus {
         address: LOOPBACK.to_string(),
         newest_level: level::NEWEST,
-        ..Hello::default()
+        ..NodeStatus::default()
     };
     crate::nodes::work(session(SessionConfig { credentials, hello }), Arc::default())
 }

@@ -82,7 +82,7 @@ pub async fn run() -> Result<()> {
 }
 
 /// What the node with this number says of itself. Nothing is ever sent to its address, which is reserved for benchmarks (RFC 2544).
-pub fn greeting(number: u32) -> Hello {
+pub fn greeting(number: u32) -> NodeStatus {
     let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)) + number).to_string();
     let description = NodeDescription {
         hostname: format!("node{number}"),
@@ -93,12 +93,12 @@ pub fn greeting(number: u32) -> Hello {
         local_networks: vec!["198.18.0.0/15".to_string(), "172.17.0.0/16".to_string()],
         ..NodeDescription::default()
     };
-    Hello {
+    NodeStatus {
         description: Some(description),
         data_path_address: address.clone(),
         address,
         newest_level: level::NEWEST,
-        ..Hello::default()
+        ..NodeStatus::default()
     }
 }
 

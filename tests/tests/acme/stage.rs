@@ -9,8 +9,8 @@ use std::time::Duration;
 use skep_acme::core::shown::{Row, certificates};
 use skep_acme::run;
 use skep_manager::{
-    Clock, Credentials, Hello, InitParams, Manager, NodeMessage, RunningManager, SessionConfig, SessionEvent,
-    init, session,
+    Clock, Credentials, InitParams, Manager, NodeMessage, NodeStatus, RunningManager, SessionConfig,
+    SessionEvent, init, session,
 };
 use skep_model::desired::Desired;
 use skep_model::*;
@@ -279,11 +279,11 @@ async fn node(
     told: watch::Sender<Desired>,
     mut held: watch::Receiver<bool>,
 ) {
-    let hello = Hello {
+    let hello = NodeStatus {
         description: Some(NodeDescription::default()),
         address: listen.ip().to_string(),
         newest_level: level::NEWEST,
-        ..Hello::default()
+        ..NodeStatus::default()
     };
     let mut handle = session(SessionConfig { credentials, hello });
     loop {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_manager::{Hello, Reach};
+use skep_manager::{NodeStatus, Reachability};
 use skep_model::{NodeDescription, ProviderReport, TunnelKey};
 use skep_orchestrator::finding::Finding;
 
@@ -109,11 +109,11 @@ impl Condition {
 
     /// The node's greeting. `fixed` holds the fields that never change in a membership. Without the `engine`'s description the
     /// greeting has no description at all, and the managers keep the one they have.
-    pub fn hello(&self, fixed: &Hello, engine: Option<NodeDescription>) -> Hello {
+    pub fn hello(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut said = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);
         let texts: Vec<&str> = texts.filter(|text| said.insert(*text)).collect();
-        Hello {
+        NodeStatus {
             description: engine.map(|engine| NodeDescription {
                 local_networks: self.local_networks.clone(),
                 local_address: self.local_address.clone(),
@@ -125,9 +125,9 @@ impl Condition {
                 ..engine
             }),
             message: texts.join("; "),
-            is_unable: self.problems.keys().any(|part| part.keeps_tasks_away()),
-            reach: self.cut.as_ref().map(|cut| Reach {
-                cut: cut.iter().copied().collect(),
+            is_unschedulable: self.problems.keys().any(|part| part.keeps_tasks_away()),
+            reach: self.cut.as_ref().map(|cut| Reachability {
+                unreachable: cut.iter().copied().collect(),
             }),
             ..fixed.clone()
         }
@@ -147,8 +147,8 @@ mod tests {
     }
 
     fn said(problems: &[(Part, &str)]) -> (String, bool) {
-        let hello = with(problems).hello(&Hello::default(), None);
-        (hello.message, hello.is_unable)
+        let hello = with(problems).hello(&NodeStatus::default(), None);
+        (hello.message, hello.is_unschedulable)
     }
 
     #[test]
@@ -205,10 +205,10 @@ mod tests {
             hostname: "a".into(),
             ..NodeDescription::default()
         };
-        let hello = condition.hello(&Hello::default(), Some(engine));
+        let hello = condition.hello(&NodeStatus::default(), Some(engine));
         let description = hello.description.unwrap();
         assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
-        assert_eq!(hello.reach.unwrap().cut, [3]);
-        assert_eq!(condition.hello(&Hello::default(), None).description, None);
+        assert_eq!(hello.reach.unwrap().unreachable, [3]);
+        assert_eq!(condition.hello(&NodeStatus::default(), None).description, None);
     }
 }

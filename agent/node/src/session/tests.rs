@@ -29,7 +29,7 @@ struct Node {
 
 /// The manager's end of a client that the session has started.
 struct Client {
-    first: Hello,
+    first: NodeStatus,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
 }
@@ -126,7 +126,7 @@ impl Client {
     async fn heard(&mut self) -> Vec<String> {
         settle().await;
         let line = |message| match message {
-            NodeMessage::Hello(hello) if hello.is_unable => format!("unable: {}", hello.message),
+            NodeMessage::Hello(hello) if hello.is_unschedulable => format!("unable: {}", hello.message),
             NodeMessage::Hello(hello) => format!("able: {}", hello.message),
             NodeMessage::Applied(index) => format!("applied {index}"),
             NodeMessage::Report(reports) => {
@@ -166,7 +166,7 @@ async fn the_first_greeting_says_whether_the_node_can_take_tasks() {
     let mut node = Node::new();
     std::fs::remove_dir(node.directory.path()).unwrap();
     let mut client = node.next_client().await;
-    assert!(client.first.is_unable && client.first.message.contains("cannot be used"));
+    assert!(client.first.is_unschedulable && client.first.message.contains("cannot be used"));
     assert_eq!(client.first.newest_level, 3);
     client.connect().await;
     assert_eq!(client.heard().await, NOTHING);
@@ -359,6 +359,6 @@ fn a_node_whose_disk_hangs_follows_its_managers_in_the_end_and_says_so() {
         let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
             panic!("no greeting");
         };
-        assert!(hello.is_unable && hello.message.contains("does not answer"));
+        assert!(hello.is_unschedulable && hello.message.contains("does not answer"));
     });
 }

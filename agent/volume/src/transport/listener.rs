@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use skep_common::next_connection;
 use skep_host::causes::chain;
 use skep_host::core::address::wildcard;
-use skep_manager::{Line, VisitOrder, accept_peer};
+use skep_manager::{Line, TunnelRequest, accept_peer};
 use skep_model::MovePeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{broadcast, mpsc};
@@ -104,12 +104,12 @@ async fn bind(address: &str) -> io::Result<TcpListener> {
 
 enum Way {
     Direct(TcpStream),
-    Relayed(VisitOrder),
+    Relayed(TunnelRequest),
 }
 
 async fn accept(
     listener: Option<TcpListener>,
-    mut requests: broadcast::Receiver<VisitOrder>,
+    mut requests: broadcast::Receiver<TunnelRequest>,
     context: NodeContext,
     waiting: Waiting,
 ) {

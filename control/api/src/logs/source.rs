@@ -69,7 +69,7 @@ pub async fn container_log<F>(
 where
     F: Future<Output = bool>,
 {
-    /// Below the limit of `Logs/Publish` in `control/build.rs`.
+    /// Below the limit of `Logs/Publish` in `control/manager/proto/`.
     const MAX_CHUNK: usize = 64 << 10;
     let engine = Engine::new(socket.to_path_buf());
     let mut source = Source::here(&engine, container_id, query).await?;

@@ -3,7 +3,7 @@
 use hyper::Request;
 use serde_json::{Value, json};
 use skep_common::http::speak;
-use skep_manager::VisitOrder;
+use skep_manager::TunnelRequest;
 
 use super::{Served, manager};
 use crate::Visit;
@@ -17,11 +17,11 @@ async fn visit(served: &Served, method: &str, path: &str) -> (u16, Value) {
 
 async fn visit_for(served: &Served, container: &str, method: &str, path: &str) -> (u16, Value) {
     let (near, far) = tokio::io::duplex(1 << 10);
-    let order = VisitOrder {
+    let order = TunnelRequest {
         container_id: container.to_string(),
         manager_id: "another".to_string(),
         uid: Some(1000),
-        ..VisitOrder::default()
+        ..TunnelRequest::default()
     };
     let line = Box::new(far);
     assert!(served.visits.send(Visit { line, order }).await.is_ok());

@@ -4,7 +4,7 @@
 
 use hyper::StatusCode;
 use skep_manager::Line;
-use skep_manager::VisitOrder;
+use skep_manager::TunnelRequest;
 
 use crate::Api;
 use crate::answer::fail;
@@ -17,11 +17,16 @@ use crate::events::now;
 /// A connection from a manager that sends a request about a container of this node.
 pub struct Visit {
     pub line: Line,
-    pub order: VisitOrder,
+    pub order: TunnelRequest,
 }
 
 /// Refuses what a manager's connection is not for.
-pub async fn check(api: &Api, order: &VisitOrder, method: &str, segments: &[&str]) -> Result<(), ApiError> {
+pub async fn check(
+    api: &Api,
+    order: &TunnelRequest,
+    method: &str,
+    segments: &[&str],
+) -> Result<(), ApiError> {
     match segments {
         path if order.container_id.is_empty() => match is_of_node(method, path) {
             true => Ok(()),
@@ -42,7 +47,7 @@ pub async fn check(api: &Api, order: &VisitOrder, method: &str, segments: &[&str
     }
 }
 
-async fn of_task(api: &Api, order: &VisitOrder, action: &[&str]) -> Result<(), ApiError> {
+async fn of_task(api: &Api, order: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
     let (status, container) = api.engine.container(&order.container_id).await?;
     // Of one that is gone the Engine says so itself.
     if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
@@ -59,7 +64,7 @@ fn foreign() -> ApiError {
     fail(StatusCode::FORBIDDEN, "this connection is for something else")
 }
 
-fn tell(api: &Api, order: &VisitOrder, name: &str, action: &[&str]) {
+fn tell(api: &Api, order: &TunnelRequest, name: &str, action: &[&str]) {
     let items = api.daemon.items();
     let from = items.peers.get(&order.manager_id);
     let node = items

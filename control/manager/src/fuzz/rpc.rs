@@ -24,8 +24,7 @@ use crate::leader::dispatcher::{Dispatcher, News};
 use crate::raft::record::EntryRecord;
 use crate::raft::types::LogEntry;
 use crate::rpc::contents;
-use crate::rpc::hello::Hello;
-use crate::rpc::wire::{IssueRequest, ManagerWord, NodeWord};
+use crate::rpc::wire::{AgentMessage, IssueRequest, ManagerMessage, NodeStatus};
 
 /// Later calls of an input are ignored, because each input must be quick.
 const CALLS: usize = 6;
@@ -68,7 +67,7 @@ fn start() -> Run {
         if world.state.index != first.state.index {
             world.age();
             let changes = Items::default().changes_to(&world.items(WORKER));
-            let word = ManagerWord::Assignments(
+            let word = ManagerMessage::Assignments(
                 Assignments {
                     changes,
                     ..Assignments::default()
@@ -83,7 +82,7 @@ fn start() -> Run {
 fn handle(world: &mut World, authority: &Authority, body: Body) {
     let node_id = WORKER.to_string();
     match body {
-        Body::Session(message) => message.word.into_iter().for_each(|word| hear(world, word)),
+        Body::Session(message) => message.message.into_iter().for_each(|word| hear(world, word)),
         Body::CreateAttachment(create) => {
             from_worker(
                 world,
@@ -114,11 +113,14 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
     }
 }
 
-fn hear(world: &mut World, word: NodeWord) {
+fn hear(world: &mut World, word: AgentMessage) {
     let (sender, mut queue) = mpsc::channel(4);
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
     dispatcher.begin(&mut queue);
-    let session = dispatcher.open(WORKER, None, Hello::default()).unwrap().unwrap();
+    let session = dispatcher
+        .open(WORKER, None, NodeStatus::default())
+        .unwrap()
+        .unwrap();
     // The opening greeting says nothing, and is left out.
     assert!(queue.try_recv().is_ok());
     let heard = dispatcher.hear(WORKER, session.id, word);

@@ -7,8 +7,9 @@ use skep_orchestrator::level;
 
 use crate::ca::token;
 use crate::raft::record::EntryRecord;
-use crate::rpc::hello::{Hello, Reach};
-use crate::rpc::wire::{AppendRequest, Beat, IssueRequest, NodeToManager, NodeWord, Report};
+use crate::rpc::wire::{
+    AgentMessage, AppendRequest, IssueRequest, NodeHeartbeat, NodeStatus, NodeToManager, Reachability, Report,
+};
 
 /// Calls in the order in which they arrive. The corpus depends on these tags.
 #[derive(Clone, PartialEq, Message)]
@@ -55,18 +56,18 @@ pub fn all() -> Vec<Vec<u8>> {
     lists.into_iter().flatten().map(encode).collect()
 }
 
-fn say(word: NodeWord) -> Body {
-    Body::Session(Box::new(NodeToManager { word: Some(word) }))
+fn say(word: AgentMessage) -> Body {
+    Body::Session(Box::new(NodeToManager { message: Some(word) }))
 }
 
 fn hello(hostname: &str) -> Body {
-    say(NodeWord::Hello(Hello {
+    say(AgentMessage::Status(NodeStatus {
         description: Some(description(hostname)),
         address: "192.0.2.2".to_string(),
         data_path_address: "192.0.2.2".to_string(),
         newest_level: level::NEWEST,
-        reach: Some(Reach { cut: vec![1] }),
-        ..Hello::default()
+        reach: Some(Reachability { unreachable: vec![1] }),
+        ..NodeStatus::default()
     }))
 }
 
@@ -104,10 +105,10 @@ fn of_worker() -> Vec<Vec<Body>> {
         vec![hello("two")],
         vec![hello(MANAGER)],
         vec![
-            say(NodeWord::Heartbeat(Beat { now: world.now })),
-            say(NodeWord::Applied(1)),
+            say(AgentMessage::Heartbeat(NodeHeartbeat { now: world.now })),
+            say(AgentMessage::Applied(1)),
         ],
-        vec![say(NodeWord::Report(Report { reports }))],
+        vec![say(AgentMessage::Report(Report { reports }))],
         vec![Body::CreateAttachment(attach), Body::UpdateAttachment(attached)],
     ]
 }

@@ -19,8 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::progress::Progress;
 use crate::clock::SwarmClock;
-use crate::rpc::hello::Hello;
-use crate::rpc::wire::{ManagerWord, NodeWord, Ordered, Redirect, Report, Welcome};
+use crate::rpc::wire::{
+    AgentMessage, ForwardResponse, ManagerMessage, NodeStatus, Redirect, Report, Welcome,
+};
 
 /// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
 /// difference to the newest state.
@@ -58,12 +59,12 @@ struct Session {
     /// Where the node's connection comes from.
     source: Option<IpAddr>,
     /// What the node last said of itself.
-    hello: Hello,
-    /// [`Hello::peers_digest`] of the first greeting.
+    hello: NodeStatus,
+    /// [`NodeStatus::peers_digest`] of the first greeting.
     peers_digest: Vec<u8>,
-    words: mpsc::Sender<ManagerWord>,
+    words: mpsc::Sender<ManagerMessage>,
     /// A queue of its own, so that many orders never keep assignments waiting.
-    orders: mpsc::Sender<ManagerWord>,
+    orders: mpsc::Sender<ManagerMessage>,
     ended: CancellationToken,
     progress: Progress,
 }
@@ -72,11 +73,11 @@ struct Session {
 pub struct Opened {
     pub id: u64,
     /// Begins with the welcome.
-    pub words: mpsc::Receiver<ManagerWord>,
-    pub orders: mpsc::Receiver<ManagerWord>,
+    pub words: mpsc::Receiver<ManagerMessage>,
+    pub orders: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
     /// The greeting, if the queue of news was full. The caller must give it to [`Dispatcher::hear`] before the node's other words.
-    pub unheard: Option<Hello>,
+    pub unheard: Option<NodeStatus>,
 }
 
 /// Two machines are the same node: one has a copy of the other's disk.
@@ -143,7 +144,7 @@ impl Dispatcher {
         &self,
         node_id: &str,
         source: Option<IpAddr>,
-        hello: Hello,
+        hello: NodeStatus,
     ) -> Result<Option<Opened>, Copied> {
         // One that calls from its own address is the original.
         if source.is_none_or(|source| source.to_string() != hello.address) {
@@ -165,7 +166,7 @@ impl Dispatcher {
         }
     }
 
-    fn open_checked(&self, node_id: &str, source: Option<IpAddr>, hello: Hello) -> Option<Opened> {
+    fn open_checked(&self, node_id: &str, source: Option<IpAddr>, hello: NodeStatus) -> Option<Opened> {
         let (words, receiver) = mpsc::channel(WORDS);
         let (orders, ordered) = mpsc::channel(ORDERS);
         let ended = CancellationToken::new();
@@ -203,23 +204,23 @@ impl Dispatcher {
     }
 
     /// A node said something in its session.
-    pub async fn hear(&self, node_id: &str, id: u64, word: NodeWord) {
+    pub async fn hear(&self, node_id: &str, id: u64, word: AgentMessage) {
         let ended = {
             let mut inner = self.inner.lock();
             let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
                 return;
             };
             let ended = session.ended.clone();
-            if let NodeWord::Applied(index) = &word
+            if let AgentMessage::Applied(index) = &word
                 && session.progress.acknowledge(*index)
             {
                 self.wake.notify_one();
             }
-            if let NodeWord::Hello(hello) = &word {
+            if let AgentMessage::Status(hello) = &word {
                 session.hello.clone_from(hello);
             }
             // Heartbeats alone, as in Swarm: a node that dies right after a report would be missed up to a period later.
-            if let NodeWord::Heartbeat(beat) = &word {
+            if let AgentMessage::Heartbeat(beat) = &word {
                 inner.heard.insert(node_id.to_string(), Instant::now());
                 let ahead = beat.now.saturating_sub(self.clock.now());
                 inner.clocks.insert(node_id.to_string(), ahead);
@@ -227,8 +228,8 @@ impl Dispatcher {
             ended
         };
         let news = match word {
-            NodeWord::Heartbeat(_) | NodeWord::Applied(_) => return,
-            NodeWord::Report(Report { mut reports }) => {
+            AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => return,
+            AgentMessage::Report(Report { mut reports }) => {
                 reports
                     .iter_mut()
                     .for_each(|report| size::clip_status(&mut report.status));
@@ -238,7 +239,7 @@ impl Dispatcher {
                     reports,
                 }
             }
-            NodeWord::Hello(hello) => News::Node(Box::new(hello.report(node_id))),
+            AgentMessage::Status(hello) => News::Node(Box::new(hello.report(node_id))),
         };
         // News that waits for room in the queue must not outlive its session.
         tokio::select! {
@@ -284,14 +285,17 @@ impl Dispatcher {
     }
 
     /// Passes another manager's order on to a node, if this manager leads.
-    pub async fn pass_on(&self, node_id: &str, order: ManagerWord) -> Ordered {
+    pub async fn pass_on(&self, node_id: &str, order: ManagerMessage) -> ForwardResponse {
         let leads = self.since().is_some();
         let told = leads && self.order(node_id, order).await;
-        Ordered { leads, told }
+        ForwardResponse {
+            is_leader: leads,
+            delivered: told,
+        }
     }
 
     /// Gives a node an order, and waits while its queue is full. False: the node is in no session here, or its session ended.
-    async fn order(&self, node_id: &str, order: ManagerWord) -> bool {
+    async fn order(&self, node_id: &str, order: ManagerMessage) -> bool {
         let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
         let Some((orders, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
             return false;
@@ -305,7 +309,11 @@ impl Dispatcher {
     /// Tells all sessions how far the swarm is. One that is too slow hears it the next time.
     pub fn tell_seen(&self, seen: &Seen) {
         for (node_id, session) in &self.inner.lock().sessions {
-            if session.words.try_send(ManagerWord::Seen(seen.clone())).is_err() {
+            if session
+                .words
+                .try_send(ManagerMessage::Seen(seen.clone()))
+                .is_err()
+            {
                 tracing::debug!(node_id, "a slow node does not hear how far the swarm is");
             }
         }
@@ -338,7 +346,7 @@ impl Dispatcher {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
         let told = sessions.filter_map(|(node_id, session)| Some((node_id, session.hello.reach.as_ref()?)));
-        told.map(|(node_id, reach)| (node_id.clone(), reach.cut.iter().copied().collect()))
+        told.map(|(node_id, reach)| (node_id.clone(), reach.unreachable.iter().copied().collect()))
             .collect()
     }
 
@@ -370,8 +378,8 @@ impl Inner {
     }
 }
 
-fn welcome(period: Duration) -> ManagerWord {
-    ManagerWord::Welcome(Welcome {
+fn welcome(period: Duration) -> ManagerMessage {
+    ManagerMessage::Welcome(Welcome {
         heartbeat_period_ms: period.as_millis() as u64,
     })
 }
@@ -381,7 +389,7 @@ impl Session {
         // A full queue ends with the stream just the same.
         if self
             .words
-            .try_send(ManagerWord::Redirect(Redirect::default()))
+            .try_send(ManagerMessage::Redirect(Redirect::default()))
             .is_err()
         {
             tracing::debug!("a session ended without a word");

@@ -17,7 +17,7 @@ use crate::raft::propose::ControlError;
 /// What is proposed for one node, in this order.
 #[derive(Default)]
 struct Gathered {
-    /// Only the newest `Hello` is proposed. All nodes wait for the batch, so no node may add more than two proposals to it.
+    /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than two proposals to it.
     node: Option<ReportNode>,
     reports: Vec<TaskReport>,
     session: u64,

@@ -23,8 +23,7 @@ use super::dispatcher::{self, Dispatcher, News, Opened};
 use super::log::Log;
 use crate::clock::{Clock, SwarmClock};
 use crate::raft::propose::ControlError;
-use crate::rpc::hello::Hello;
-use crate::rpc::wire::{Beat, ManagerToNode, ManagerWord, NodeWord};
+use crate::rpc::wire::{AgentMessage, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus};
 
 /// The swarm's time when a test begins.
 const EPOCH: Timestamp = 1_700_000_000 * SECOND;
@@ -196,7 +195,7 @@ impl Leader {
         self.open_with(node_id, hello(""))
     }
 
-    fn open_with(&self, node_id: &'static str, hello: Hello) -> Session {
+    fn open_with(&self, node_id: &'static str, hello: NodeStatus) -> Session {
         let opened = self.dispatcher.open(node_id, None, hello);
         Session {
             dispatcher: self.dispatcher.clone(),
@@ -219,27 +218,27 @@ struct Session {
 }
 
 impl Session {
-    fn say(&self, word: NodeWord) {
+    fn say(&self, word: AgentMessage) {
         let heard = self.dispatcher.hear(self.node_id, self.opened.id, word);
         heard.now_or_never().expect("the queue has room");
     }
 
     fn beat(&self, ahead: Nanos) {
-        self.say(NodeWord::Heartbeat(Beat {
+        self.say(AgentMessage::Heartbeat(NodeHeartbeat {
             now: Clock::default().now() + ahead,
         }));
     }
 
     /// Takes all waiting words, and applies the assignments among them. Checks that the assignments have no gap.
-    async fn read(&mut self) -> Vec<ManagerWord> {
+    async fn read(&mut self) -> Vec<ManagerMessage> {
         settle().await;
         let sent = std::iter::from_fn(|| self.opened.words.try_recv().ok());
-        let sent = sent.map(|word| ManagerToNode { word: Some(word) }.encode_to_vec());
+        let sent = sent.map(|word| ManagerToNode { message: Some(word) }.encode_to_vec());
         let words: Vec<_> = sent
-            .map(|bytes| ManagerToNode::decode(&bytes[..]).unwrap().word.unwrap())
+            .map(|bytes| ManagerToNode::decode(&bytes[..]).unwrap().message.unwrap())
             .collect();
         for word in &words {
-            if let ManagerWord::Assignments(assignments) = word {
+            if let ManagerMessage::Assignments(assignments) = word {
                 assert_eq!(assignments.applies_to, self.at);
                 assert_eq!(assignments.kind() == AssignmentsKind::Complete, self.at == 0);
                 self.items.apply(&assignments.changes);
@@ -251,7 +250,7 @@ impl Session {
 
     async fn acknowledge(&mut self) {
         self.read().await;
-        self.say(NodeWord::Applied(self.at));
+        self.say(AgentMessage::Applied(self.at));
     }
 
     fn has_ended(&self) -> bool {
@@ -259,8 +258,8 @@ impl Session {
     }
 }
 
-fn hello(message: &str) -> Hello {
-    Hello {
+fn hello(message: &str) -> NodeStatus {
+    NodeStatus {
         message: message.to_string(),
         newest_level: level::NEWEST,
         ..Default::default()

@@ -57,7 +57,7 @@ pub fn stopped(error: impl std::error::Error) -> Status {
 
 /// Must be called before openraft gets an append. An error is the answer to the leader.
 pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
-    let vote = Vote::from(request.vote);
+    let vote = Vote::from(request.vote.unwrap_or_default());
     let confirmed = request.confirmed.map(LogId::from);
     if confirmed > group.history().last() && !is_outdated(group, vote).await? {
         begin_after_setback(group, confirmed, vote).await?;

@@ -13,19 +13,20 @@ use super::timing::LEASE;
 use super::types::*;
 use crate::rpc::wire::*;
 
-pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendReply, Status> {
-    let term = request.vote.term;
+pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendResponse, Status> {
+    let vote = request.vote.unwrap_or_default();
+    let term = vote.term;
     let admission = admit_append(group, &request).await?;
     let rpc = match admission {
         Admission::Pass => AppendEntriesRequest {
-            vote: request.vote.into(),
+            vote: vote.into(),
             prev_log_id: request.prev.map(Into::into),
             entries: request.entries.into_iter().map(Into::into).collect(),
             leader_commit: request.commit.map(Into::into),
         },
         // The leader is heard, and no more.
         Admission::Conflict => AppendEntriesRequest {
-            vote: request.vote.into(),
+            vote: vote.into(),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
@@ -36,22 +37,21 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendReply
         group.hearing().heard(term);
     }
     let outcome = match response {
-        AppendEntriesResponse::Success if admission == Admission::Conflict => {
-            AppendOutcome::Conflict(Nothing {})
-        }
-        AppendEntriesResponse::Success => AppendOutcome::Success(Nothing {}),
-        AppendEntriesResponse::PartialSuccess(matching) => AppendOutcome::Partial(Partial {
+        AppendEntriesResponse::Success if admission == Admission::Conflict => AppendOutcome::Conflict(()),
+        AppendEntriesResponse::Success => AppendOutcome::Success(()),
+        AppendEntriesResponse::PartialSuccess(matching) => AppendOutcome::Partial(PartialSuccess {
             matching: matching.map(Into::into),
         }),
-        AppendEntriesResponse::Conflict => AppendOutcome::Conflict(Nothing {}),
+        AppendEntriesResponse::Conflict => AppendOutcome::Conflict(()),
         AppendEntriesResponse::HigherVote(vote) => AppendOutcome::HigherVote(vote.into()),
     };
-    Ok(AppendReply {
+    Ok(AppendResponse {
         outcome: Some(outcome),
     })
 }
 
-pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteReply, Status> {
+pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, Status> {
+    let vote = request.vote.unwrap_or_default();
     let last = request.last_log_id.map(LogId::from);
     // A leader that hands over releases its voters.
     let lease = if request.is_handed_over {
@@ -60,20 +60,20 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteReply, Stat
         LEASE
     };
     let leads = !request.is_handed_over && group.leads();
-    if !group.history().may_lead(last) || leads || !group.hearing().gives_up(request.vote.term, lease) {
-        return Ok(VoteReply {
-            vote: group.raft().metrics().borrow().vote.into(),
+    if !group.history().may_lead(last) || leads || !group.hearing().gives_up(vote.term, lease) {
+        return Ok(VoteResponse {
+            vote: Some(group.raft().metrics().borrow().vote.into()),
             granted: false,
             last_log_id: group.last_log_id().map(Into::into),
         });
     }
-    let rpc = RaftVoteRequest::new(request.vote.into(), request.last_log_id.map(Into::into));
+    let rpc = RaftVoteRequest::new(vote.into(), request.last_log_id.map(Into::into));
     let response = group.raft().vote(rpc).await.map_err(stopped)?;
     if response.vote_granted {
         group.hearing().voted();
     }
-    Ok(VoteReply {
-        vote: response.vote.into(),
+    Ok(VoteResponse {
+        vote: Some(response.vote.into()),
         granted: response.vote_granted,
         last_log_id: response.last_log_id.map(Into::into),
     })
@@ -85,7 +85,7 @@ pub async fn install_snapshot(
     vote: Vote,
     meta: SnapshotMeta,
     data: Vec<u8>,
-) -> Result<SnapshotReply, Status> {
+) -> Result<InstallSnapshotResponse, Status> {
     let snapshot = Snapshot {
         meta,
         snapshot: Box::new(std::io::Cursor::new(data)),
@@ -95,34 +95,34 @@ pub async fn install_snapshot(
         .install_full_snapshot(vote, snapshot)
         .await
         .map_err(stopped)?;
-    Ok(SnapshotReply {
-        vote: response.vote.into(),
+    Ok(InstallSnapshotResponse {
+        vote: Some(response.vote.into()),
     })
 }
 
-pub fn pulse(group: &Group, request: PulseRequest) -> PulseReply {
+pub fn pulse(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse {
     let works = group.raft().metrics().borrow().running_state.is_ok();
     let hears = works && group.hearing().heard(request.term);
     if hears {
         group.hearing().note_quorum(request.term, request.lacks_quorum);
     }
-    PulseReply { hears }
+    HeartbeatResponse { accepted: hears }
 }
 
 /// `raft_id` is the member that asks.
-pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteReply {
+pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
     let hearing = group.hearing();
     // A candidate must not begin an election in which this member would refuse its vote.
-    let refuses = request.stands.is_some() && hearing.is_bound(LEASE);
+    let refuses = request.candidate.is_some() && hearing.is_bound(LEASE);
     let (hears_leader, last) = (group.hears_leader() || refuses, group.last_log_id());
-    if let Some(candidate) = request.stands
+    if let Some(candidate) = request.candidate
         && !hears_leader
     {
         let other = (candidate.last_log_id.map(Into::into), raft_id);
         hearing.lets_stand(other, (last, group.raft_id()));
     }
-    PreVoteReply {
-        hears_leader,
+    PreVoteResponse {
+        has_leader: hears_leader,
         last_log_id: last.map(Into::into),
         leader_lacks_quorum: !group.leads() && hearing.leader_within(LEASE).is_none(),
         committed: group.history().lineage.borrow().last().map(Into::into),

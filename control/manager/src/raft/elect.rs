@@ -206,7 +206,7 @@ async fn ask_all(group: &Group, membership: &Membership) -> bool {
 async fn ask(group: &Group, raft_id: u64, member: &Member, own_last: Option<LogId>) -> Option<Answer> {
     let mut client = group.peers().pulse(member).ok()?;
     let request = PreVoteRequest {
-        stands: Some(Candidate {
+        candidate: Some(Candidate {
             last_log_id: own_last.map(Into::into),
         }),
     };
@@ -214,7 +214,7 @@ async fn ask(group: &Group, raft_id: u64, member: &Member, own_last: Option<LogI
     let reply = reply.await.ok()?;
     Some(Answer {
         raft_id,
-        hears_leader: reply.hears_leader,
+        hears_leader: reply.has_leader,
         last_log_id: reply.last_log_id.map(Into::into),
     })
 }

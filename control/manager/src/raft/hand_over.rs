@@ -13,7 +13,6 @@ use super::group::Group;
 use super::timing::{CORE_LEASE, LEASE};
 use super::types::*;
 use crate::rpc::channel::within;
-use crate::rpc::wire::Nothing;
 
 /// How long each step may take: writes that are under way, a member that catches up, its election.
 const STEP: Duration = Duration::from_secs(1);
@@ -125,7 +124,7 @@ async fn ask_successor(group: &Group, raft_id: u64, member: &Member) -> bool {
     let Ok(mut client) = group.peers().raft(member) else {
         return false;
     };
-    if let Err(error) = client.take_over(within(Nothing {}, STEP)).await {
+    if let Err(error) = client.timeout_now(within((), STEP)).await {
         tracing::warn!(raft_id, error = %chain(&error), "a member does not take over");
         return false;
     }

@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 
 use super::catch_up::copied;
 use super::group::{Group, REACHABLE};
-use crate::rpc::wire::HealthReply;
+use crate::rpc::wire::HealthResponse;
 
 pub struct Health {
     group: Arc<Group>,
     /// What the leader last told this follower about the members.
-    told: Mutex<HealthReply>,
+    told: Mutex<HealthResponse>,
 }
 
 impl Health {
@@ -36,10 +36,10 @@ impl Health {
         }
     }
 
-    async fn ask_reachable(&self) -> Option<HealthReply> {
+    async fn ask_reachable(&self) -> Option<HealthResponse> {
         let leader = self.group.leader().borrow().as_ref()?.member();
         let reply = self.group.peers().health(&leader, None, REACHABLE).await?;
-        reply.leads.then_some(reply)
+        reply.is_leader.then_some(reply)
     }
 
     /// Whether the leader hears the member.

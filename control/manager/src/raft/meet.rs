@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::group::Group;
 use super::types::Member;
-use crate::rpc::wire::Whereabouts;
-use crate::rpc::wire::service::raft_client::RaftClient;
+use crate::rpc::wire::PeerAddresses;
+use crate::rpc::wire::raft_client::RaftClient;
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// An ordinary election takes less.
@@ -66,14 +66,14 @@ async fn look(group: &Group, all: &[Member]) {
 async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
     let dialer = group.peers().dialer();
     let mut client = RaftClient::new(dialer.channel(place, &member.node_id).ok()?);
-    let reply = timeout(TIMEOUT, client.meet(whereabouts(group))).await;
+    let reply = timeout(TIMEOUT, client.discover(whereabouts(group))).await;
     let reply = reply.ok()?.ok()?.into_inner();
     learn(group, member, &reply);
     Some(reply.address)
 }
 
 /// Answers another manager that says where it is.
-pub fn met(group: &Group, caller: &Subject, told: &Whereabouts) -> Whereabouts {
+pub fn met(group: &Group, caller: &Subject, told: &PeerAddresses) -> PeerAddresses {
     let membership = group.membership();
     let member = membership.get_node(&caller.raft_id);
     if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
@@ -85,15 +85,15 @@ pub fn met(group: &Group, caller: &Subject, told: &Whereabouts) -> Whereabouts {
     whereabouts(group)
 }
 
-fn whereabouts(group: &Group) -> Whereabouts {
+fn whereabouts(group: &Group) -> PeerAddresses {
     let moves = group.peers().dialer().moves();
-    Whereabouts {
+    PeerAddresses {
         address: moves.own().to_string(),
         others: moves.known(),
     }
 }
 
-fn learn(group: &Group, member: &Member, told: &Whereabouts) {
+fn learn(group: &Group, member: &Member, told: &PeerAddresses) {
     let moves = group.peers().dialer().moves();
     let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
     if is_address(&told.address) {

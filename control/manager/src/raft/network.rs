@@ -28,10 +28,10 @@ use super::confirmed::Confirmed;
 use super::record::*;
 use super::types::*;
 use crate::rpc::channel::{Dialer, Kind, timely, within};
-use crate::rpc::wire::service::control_client::ControlClient;
-use crate::rpc::wire::service::logs_client::LogsClient;
-use crate::rpc::wire::service::raft_client::RaftClient;
-use crate::rpc::wire::service::visits_client::VisitsClient;
+use crate::rpc::wire::control_client::ControlClient;
+use crate::rpc::wire::logs_client::LogsClient;
+use crate::rpc::wire::raft_client::RaftClient;
+use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{self, AppendOutcome};
 
 /// Bytes of a snapshot in one message. The slowest link takes one message in a second.
@@ -156,12 +156,12 @@ impl Peers {
         Ok(LogsClient::new(self.calls.to(member)?))
     }
 
-    pub fn visits(&self, member: &Member) -> Result<VisitsClient<Channel>, Status> {
-        Ok(VisitsClient::new(self.calls.to(member)?))
+    pub fn visits(&self, member: &Member) -> Result<ReverseTunnelClient<Channel>, Status> {
+        Ok(ReverseTunnelClient::new(self.calls.to(member)?))
     }
 
     /// Asks a member what it hears of a leader, without standing for election. `None`: no answer in time.
-    pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteReply> {
+    pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
         let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
         let reply = timely(deadline, request, |request| client.pre_vote(request));
         reply.await.ok()
@@ -173,7 +173,7 @@ impl Peers {
         member: &Member,
         leaving: Option<u64>,
         deadline: Duration,
-    ) -> Option<wire::HealthReply> {
+    ) -> Option<wire::HealthResponse> {
         let (mut client, request) = (self.control(member).ok()?, wire::HealthRequest { leaving });
         let reply = timely(deadline, request, |request| client.health(request));
         reply.await.ok()
@@ -312,7 +312,7 @@ impl Connection {
         let term = rpc.vote.leader_id().term;
         let last = entries.last().map(|entry| entry.log_id).or(prev);
         let request = wire::AppendRequest {
-            vote: rpc.vote.into(),
+            vote: Some(rpc.vote.into()),
             prev: prev.map(Into::into),
             entries: entries.iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
@@ -416,7 +416,7 @@ impl RaftNetwork<TypeConfig> for Connection {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = call => reply.map_err(|s| failed(&s))?,
         };
-        Ok(SnapshotResponse::new(reply.vote.into()))
+        Ok(SnapshotResponse::new(reply.vote.unwrap_or_default().into()))
     }
 
     async fn vote(
@@ -425,7 +425,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
         let request = wire::VoteRequest {
-            vote: rpc.vote.into(),
+            vote: Some(rpc.vote.into()),
             last_log_id: rpc.last_log_id.map(Into::into),
             is_handed_over: self.peers.asked_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
             to: self.target,
@@ -437,7 +437,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         self.peers.note_answer(self.target);
         let last_log_id = reply.last_log_id.map(Into::into);
         Ok(VoteResponse::new(
-            Vote::from(reply.vote),
+            Vote::from(reply.vote.unwrap_or_default()),
             last_log_id,
             reply.granted,
         ))

@@ -21,7 +21,7 @@ use super::pulse::{Pulses, ROLL_CALL};
 use super::tickets::Tickets;
 use super::types::*;
 use crate::rpc::channel::within;
-use crate::rpc::wire::{Nothing, ProposeRequest};
+use crate::rpc::wire::ProposeRequest;
 
 /// How long a request may take, the wait for a new leader included: as long as in Swarm (moby daemon/cluster,
 /// `swarmRequestTimeout`).
@@ -215,7 +215,7 @@ impl Proposer {
         }
         let (peers, leader) = (self.group.peers(), leader.member());
         let reply = peers.health(&leader, Some(leaving), 2 * ROLL_CALL).await?;
-        reply.leads.then(|| reply.reachable.into_iter().collect())
+        reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
 
     /// What users should know of this manager though it runs.
@@ -357,7 +357,7 @@ impl Proposer {
             return Ok(None);
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        let call = client.read_index(within(Nothing {}, left));
+        let call = client.read_index(within((), left));
         match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().index),
             // A read may be asked for again.

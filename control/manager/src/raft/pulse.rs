@@ -20,7 +20,7 @@ use super::rounds::{Round, Rounds, is_quorum};
 use super::timing::{LEASE, PULSE};
 use super::types::*;
 use crate::rpc::channel::timely;
-use crate::rpc::wire::PulseRequest;
+use crate::rpc::wire::HeartbeatRequest;
 
 /// A leader whose Raft core has not answered for so long lets others be elected. Swarm's followers wait as long for theirs.
 const STUCK: Duration = Duration::from_secs(10);
@@ -128,7 +128,7 @@ impl Pulses {
         let round = self.rounds.begin(beating.term);
         for (raft_id, member) in members {
             if tells_all || answering.contains(&raft_id) {
-                let request = PulseRequest {
+                let request = HeartbeatRequest {
                     term: beating.term,
                     leader: self.group.raft_id(),
                     lacks_quorum,
@@ -142,14 +142,14 @@ impl Pulses {
     }
 
     /// A member that does not answer is missed by [`Group::is_heard`].
-    async fn tell(self: Arc<Self>, request: PulseRequest, round: Round, raft_id: u64, member: Member) {
+    async fn tell(self: Arc<Self>, request: HeartbeatRequest, round: Round, raft_id: u64, member: Member) {
         let Ok(mut client) = self.group.peers().pulse(&member) else {
             return;
         };
         let sent = Instant::now();
-        if let Ok(reply) = timely(LEASE, request, |request| client.pulse(request)).await {
+        if let Ok(reply) = timely(LEASE, request, |request| client.heartbeat(request)).await {
             self.group.peers().note_answer(raft_id);
-            if reply.hears {
+            if reply.accepted {
                 self.group.peers().note_hearing(raft_id, request.term, sent);
                 self.rounds.note(raft_id, round);
             }

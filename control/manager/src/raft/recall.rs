@@ -81,7 +81,7 @@ pub async fn led_elsewhere(group: &Group) -> Option<String> {
         .collect();
     let asked = members.iter().map(async |member| {
         let reply = group.peers().sound_out(member, ASK_TIMEOUT).await?;
-        (reply.hears_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
+        (reply.has_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
     });
     join_all(asked).await.into_iter().flatten().next()
 }

@@ -20,10 +20,12 @@ use tonic::{Status, Streaming};
 use super::channel::{ANY_MANAGER, Credentials, Dialer, PATIENCE, Trust, described};
 use super::contents::Contents;
 use super::gate::LastRead;
-use super::hello::Hello;
 use super::pieces::Pieces;
-use super::wire::service::dispatcher_client::DispatcherClient;
-use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
+use super::wire::dispatcher_client::DispatcherClient;
+use super::wire::{
+    AgentMessage, LogRequest, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus, NodeToManager,
+    Report, TunnelRequest,
+};
 use crate::clock::Clock;
 use silence::{Dialed, Managers as _, until_replaced};
 
@@ -38,7 +40,7 @@ const REDIRECTS: usize = 3;
 
 pub struct SessionConfig {
     pub credentials: Credentials,
-    pub hello: Hello,
+    pub hello: NodeStatus,
 }
 
 /// A running session client; dropping it ends the session.
@@ -61,9 +63,9 @@ pub enum SessionEvent {
     /// To be kept, and said in the first greeting after a start.
     Seen(Seen),
     /// A manager wants the log of a container of this node.
-    Log(LogOrder),
+    Log(LogRequest),
     /// A manager has a request about a container of this node.
-    Visit(VisitOrder),
+    Visit(TunnelRequest),
     /// The session ended, or no manager opened one. Reports not yet taken are lost with the session: send the state of all tasks
     /// again after the next `Connected`.
     Disconnected {
@@ -80,7 +82,7 @@ pub enum NodeMessage {
     Report(Vec<TaskReport>),
     /// The tables of this node hold all of the set with this index.
     Applied(u64),
-    Hello(Hello),
+    Hello(NodeStatus),
 }
 
 /// Starts the session client: it reconnects for ever, trying all managers and following the leader.
@@ -109,7 +111,7 @@ pub fn session(config: SessionConfig) -> SessionHandle {
 
 struct SessionClient {
     managers: Dialed,
-    hello: Hello,
+    hello: NodeStatus,
     seen: Option<Seen>,
     contents: Contents,
     /// The digest in the last assignments. The agent applies all assignments, or else starts a new client.
@@ -204,7 +206,7 @@ impl SessionClient {
                 Ok(Opened::Session(session)) => {
                     // The session began with an older greeting. If the session has broken already, `serve` says why.
                     if self.discard_stale()? {
-                        let hello = word(NodeWord::Hello(self.hello.clone()));
+                        let hello = word(AgentMessage::Status(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
                     }
                     self.links.clear();
@@ -273,9 +275,9 @@ impl SessionClient {
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         let (outgoing, words) = mpsc::channel(WORDS);
-        let hello = word(NodeWord::Hello(Hello {
+        let hello = word(AgentMessage::Status(NodeStatus {
             seen: self.seen.clone(),
-            held: self.contents.held(),
+            cached: Some(self.contents.held()),
             peers_digest: self.peers_digest.clone(),
             ..self.hello.clone()
         }));
@@ -284,15 +286,15 @@ impl SessionClient {
             .map_err(|_| Status::internal("a new queue is full"))?;
         let opening = async {
             let mut incoming = client.session(ReceiverStream::new(words)).await?.into_inner();
-            let first = incoming.message().await?.and_then(|message| message.word);
+            let first = incoming.message().await?.and_then(|message| message.message);
             match first {
-                Some(ManagerWord::Welcome(welcome)) => Ok(Opened::Session(Box::new(Session {
+                Some(ManagerMessage::Welcome(welcome)) => Ok(Opened::Session(Box::new(Session {
                     incoming,
                     outgoing,
                     heartbeat: Duration::from_millis(welcome.heartbeat_period_ms.max(100)),
                     last_read: link.last_read.clone(),
                 }))),
-                Some(ManagerWord::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
+                Some(ManagerMessage::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
                 _ => Err(Status::internal("a session begins with Welcome")),
             }
         };
@@ -373,52 +375,53 @@ impl SessionClient {
             return Ok(None);
         };
         Ok(match word {
-            ManagerWord::Content(item) => {
+            ManagerMessage::Content(item) => {
                 self.contents.add(item);
                 None
             }
-            ManagerWord::Assignments(mut assignments) => {
+            ManagerMessage::Assignments(mut assignments) => {
                 self.contents
                     .fill(&mut assignments)
                     .map_err(|missing| missing.to_string())?;
                 self.peers_digest.clone_from(&assignments.peers_digest);
                 Some(SessionEvent::Assignments(*assignments))
             }
-            ManagerWord::Seen(seen) => {
+            ManagerMessage::Seen(seen) => {
                 self.seen = Some(seen.clone());
                 Some(SessionEvent::Seen(seen))
             }
-            ManagerWord::Log(order) => Some(SessionEvent::Log(order)),
-            ManagerWord::Visit(order) => Some(SessionEvent::Visit(order)),
-            ManagerWord::Welcome(welcome) => {
+            ManagerMessage::Log(order) => Some(SessionEvent::Log(order)),
+            ManagerMessage::Tunnel(order) => Some(SessionEvent::Visit(order)),
+            ManagerMessage::Welcome(welcome) => {
                 period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
                 None
             }
-            ManagerWord::Redirect(_) => return Err("the manager no longer leads".to_string()),
-            ManagerWord::Piece(_) => return Err("the manager sent a piece inside of a piece".to_string()),
+            ManagerMessage::Redirect(_) => return Err("the manager no longer leads".to_string()),
+            ManagerMessage::Chunk(_) => return Err("the manager sent a piece inside of a piece".to_string()),
         })
     }
 
-    fn spoken(&mut self, message: NodeMessage) -> Vec<NodeWord> {
+    fn spoken(&mut self, message: NodeMessage) -> Vec<AgentMessage> {
         match message {
-            NodeMessage::Report(reports) => {
-                Report::split(reports).into_iter().map(NodeWord::Report).collect()
-            }
-            NodeMessage::Applied(index) => vec![NodeWord::Applied(index)],
+            NodeMessage::Report(reports) => Report::split(reports)
+                .into_iter()
+                .map(AgentMessage::Report)
+                .collect(),
+            NodeMessage::Applied(index) => vec![AgentMessage::Applied(index)],
             NodeMessage::Hello(hello) => {
                 self.hello = hello.clone();
-                vec![NodeWord::Hello(hello)]
+                vec![AgentMessage::Status(hello)]
             }
         }
     }
 }
 
-fn word(mut word: NodeWord) -> NodeToManager {
+fn word(mut word: AgentMessage) -> NodeToManager {
     // A long list of problems must not push the message over the manager's size limit.
-    if let NodeWord::Hello(hello) = &mut word {
+    if let AgentMessage::Status(hello) = &mut word {
         hello.message = hello.problems();
     }
-    NodeToManager { word: Some(word) }
+    NodeToManager { message: Some(word) }
 }
 
 /// Ends with the session's queue. Beats at once when the period changed.
@@ -434,8 +437,8 @@ async fn heartbeats(
             () = tokio::time::sleep(now.mul_f64(rand::random_range(0.9..1.0))) => {}
             Ok(()) = period.changed() => {}
         }
-        let beat = Beat { now: clock.now() };
-        if outgoing.send(word(NodeWord::Heartbeat(beat))).await.is_err() {
+        let beat = NodeHeartbeat { now: clock.now() };
+        if outgoing.send(word(AgentMessage::Heartbeat(beat))).await.is_err() {
             return;
         }
     }

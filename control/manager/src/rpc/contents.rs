@@ -9,15 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use skep_model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
 
-use super::hello::Held;
-use super::wire::ManagerWord;
+use super::wire::{CachedContents, ManagerMessage};
 
-/// The max number of keys in a `Hello`, whose size is limited. The manager sends the other contents again.
+/// The max number of keys in a `NodeStatus`, whose size is limited. The manager sends the other contents again.
 const MAX_HELD: usize = 4096;
 
 /// The manager's side: the messages that carry `word` to a node.
-pub fn split(word: ManagerWord, held: &Held) -> Vec<ManagerWord> {
-    let ManagerWord::Assignments(mut assignments) = word else {
+pub fn split(word: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
+    let ManagerMessage::Assignments(mut assignments) = word else {
         return vec![word];
     };
     // With the complete set, the node drops all other contents.
@@ -26,11 +25,11 @@ pub fn split(word: ManagerWord, held: &Held) -> Vec<ManagerWord> {
     let mut words = Vec::new();
     for (key, item) in &mut assignments.changes.put.payloads {
         if !held.contains(key) {
-            words.push(ManagerWord::Content(item.clone()));
+            words.push(ManagerMessage::Content(item.clone()));
         }
         item.data = Bytes::new();
     }
-    words.push(ManagerWord::Assignments(assignments));
+    words.push(ManagerMessage::Assignments(assignments));
     words
 }
 
@@ -43,8 +42,8 @@ pub struct Missing(String);
 pub struct Contents(BTreeMap<String, Bytes>);
 
 impl Contents {
-    pub fn held(&self) -> Held {
-        Held {
+    pub fn held(&self) -> CachedContents {
+        CachedContents {
             keys: self.0.keys().take(MAX_HELD).cloned().collect(),
         }
     }
@@ -91,9 +90,9 @@ mod tests {
         numbers.map(item).map(Items::of).collect()
     }
 
-    fn word(old: Option<&Items>, new: &Items) -> ManagerWord {
+    fn word(old: Option<&Items>, new: &Items) -> ManagerMessage {
         let kind = old.map_or(AssignmentsKind::Complete, |_| AssignmentsKind::Incremental);
-        ManagerWord::Assignments(
+        ManagerMessage::Assignments(
             Assignments {
                 kind: kind as i32,
                 changes: old.unwrap_or(&Items::default()).changes_to(new),
@@ -104,14 +103,14 @@ mod tests {
     }
 
     /// Takes the words as a node does, and returns how many contents came apart from the assignments.
-    fn hear(contents: &mut Contents, words: Vec<ManagerWord>) -> usize {
+    fn hear(contents: &mut Contents, words: Vec<ManagerMessage>) -> usize {
         let apart = words.len() - 1;
         for word in words {
-            let message = ManagerToNode { word: Some(word) };
+            let message = ManagerToNode { message: Some(word) };
             assert!(message.encoded_len() < MAX_MESSAGE);
-            match message.word {
-                Some(ManagerWord::Content(item)) => contents.add(item),
-                Some(ManagerWord::Assignments(mut set)) => {
+            match message.message {
+                Some(ManagerMessage::Content(item)) => contents.add(item),
+                Some(ManagerMessage::Assignments(mut set)) => {
                     contents.fill(&mut set).unwrap();
                     assert!(
                         set.changes
@@ -143,8 +142,8 @@ mod tests {
 
     #[test]
     fn a_set_without_one_of_its_contents_is_refused() {
-        let last = split(word(None, &configs(0..1)), &Held::default()).pop();
-        let Some(ManagerWord::Assignments(mut set)) = last else {
+        let last = split(word(None, &configs(0..1)), &CachedContents::default()).pop();
+        let Some(ManagerMessage::Assignments(mut set)) = last else {
             unreachable!()
         };
         assert_eq!(

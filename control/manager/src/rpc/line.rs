@@ -15,7 +15,7 @@ use tokio_util::io::StreamReader;
 use tokio_util::sync::PollSender;
 use tonic::{Status, Streaming};
 
-use super::wire::VisitPiece;
+use super::wire::TunnelChunk;
 
 /// Pieces that wait to be sent; the writer waits when it is full.
 pub const PIECES: usize = 8;
@@ -36,7 +36,7 @@ pub enum End {
 }
 
 /// Makes a connection of a stream in each direction. Dropping it ends both.
-pub fn line(end: End, incoming: Streaming<VisitPiece>, outgoing: mpsc::Sender<VisitPiece>) -> Line {
+pub fn line(end: End, incoming: Streaming<TunnelChunk>, outgoing: mpsc::Sender<TunnelChunk>) -> Line {
     let incoming = Incoming {
         end,
         pieces: Some(incoming),
@@ -53,7 +53,7 @@ pub fn line(end: End, incoming: Streaming<VisitPiece>, outgoing: mpsc::Sender<Vi
 struct Incoming {
     end: End,
     /// There until it is dropped.
-    pieces: Option<Streaming<VisitPiece>>,
+    pieces: Option<Streaming<TunnelChunk>>,
     has_ended: bool,
 }
 
@@ -78,7 +78,7 @@ impl Stream for Incoming {
         let Some(pieces) = self.pieces.as_mut().filter(|_| !has_ended) else {
             return Poll::Ready(None);
         };
-        let piece: Option<Result<VisitPiece, Status>> = ready!(Pin::new(pieces).poll_next(cx));
+        let piece: Option<Result<TunnelChunk, Status>> = ready!(Pin::new(pieces).poll_next(cx));
         Poll::Ready(match piece {
             Some(Ok(piece)) if piece.is_end => {
                 self.has_ended = true;
@@ -92,7 +92,7 @@ impl Stream for Incoming {
 }
 
 struct Outgoing {
-    pieces: PollSender<VisitPiece>,
+    pieces: PollSender<TunnelChunk>,
     has_ended: bool,
 }
 
@@ -100,7 +100,7 @@ impl Outgoing {
     fn poll_send(
         &mut self,
         cx: &mut Context<'_>,
-        piece: impl FnOnce() -> VisitPiece,
+        piece: impl FnOnce() -> TunnelChunk,
     ) -> Poll<io::Result<()>> {
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         ready!(self.pieces.poll_reserve(cx)).map_err(gone)?;
@@ -111,9 +111,9 @@ impl Outgoing {
 impl AsyncWrite for Outgoing {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let part = &bytes[..bytes.len().min(PIECE_SIZE)];
-        let piece = || VisitPiece {
+        let piece = || TunnelChunk {
             data: Bytes::copy_from_slice(part),
-            ..VisitPiece::default()
+            ..TunnelChunk::default()
         };
         self.poll_send(cx, piece).map_ok(|()| part.len())
     }
@@ -126,9 +126,9 @@ impl AsyncWrite for Outgoing {
         if self.has_ended {
             return Poll::Ready(Ok(()));
         }
-        let end = || VisitPiece {
+        let end = || TunnelChunk {
             is_end: true,
-            ..VisitPiece::default()
+            ..TunnelChunk::default()
         };
         let sent = ready!(self.poll_send(cx, end));
         self.has_ended = true;
@@ -148,9 +148,9 @@ mod tests {
     use tonic::{Request, Response};
 
     use super::*;
-    use crate::rpc::wire::service::visits_client::VisitsClient;
-    use crate::rpc::wire::service::visits_server::{Visits, VisitsServer};
-    use crate::rpc::wire::{OrderVisit, Ordered};
+    use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
+    use crate::rpc::wire::reverse_tunnel_server::{ReverseTunnel, ReverseTunnelServer};
+    use crate::rpc::wire::{ForwardResponse, ForwardTunnelRequest};
 
     const SOON: Duration = Duration::from_secs(20);
 
@@ -158,8 +158,11 @@ mod tests {
     struct Called(mpsc::Sender<Line>);
 
     #[tonic::async_trait]
-    impl Visits for Called {
-        async fn order(&self, _: Request<OrderVisit>) -> Result<Response<Ordered>, Status> {
+    impl ReverseTunnel for Called {
+        async fn forward(
+            &self,
+            _: Request<ForwardTunnelRequest>,
+        ) -> Result<Response<ForwardResponse>, Status> {
             Err(Status::unimplemented("not in this test"))
         }
 
@@ -167,16 +170,16 @@ mod tests {
 
         async fn relay(
             &self,
-            _: Request<Streaming<VisitPiece>>,
+            _: Request<Streaming<TunnelChunk>>,
         ) -> Result<Response<Self::RelayStream>, Status> {
             Err(Status::unimplemented("not in this test"))
         }
 
-        type OpenStream = Pin<Box<dyn Stream<Item = Result<VisitPiece, Status>> + Send>>;
+        type OpenStream = Pin<Box<dyn Stream<Item = Result<TunnelChunk, Status>> + Send>>;
 
         async fn open(
             &self,
-            request: Request<Streaming<VisitPiece>>,
+            request: Request<Streaming<TunnelChunk>>,
         ) -> Result<Response<Self::OpenStream>, Status> {
             let (sender, answers) = mpsc::channel(PIECES);
             let line = line(End::Called, request.into_inner(), sender);
@@ -188,7 +191,7 @@ mod tests {
     /// Both ends of a new connection.
     async fn pair(address: &str, called: &mut mpsc::Receiver<Line>) -> (Line, Line) {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-        let mut client = VisitsClient::new(endpoint.connect_lazy());
+        let mut client = ReverseTunnelClient::new(endpoint.connect_lazy());
         let (sender, pieces) = mpsc::channel(PIECES);
         let answers = client.open(ReceiverStream::new(pieces)).await.unwrap();
         (
@@ -201,7 +204,7 @@ mod tests {
         let address = skep_sim::free_address().to_string();
         let listener = TcpListener::bind(&address).await.unwrap();
         let (sender, called) = mpsc::channel(1);
-        let server = Server::builder().add_service(VisitsServer::new(Called(sender)));
+        let server = Server::builder().add_service(ReverseTunnelServer::new(Called(sender)));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         (address, called)
     }

@@ -5,20 +5,20 @@ use bytes::Bytes;
 use prost::{DecodeError, Message};
 use skep_model::MAX_MESSAGE;
 
-use super::wire::{ManagerToNode, ManagerWord, Piece};
+use super::wire::{Chunk, ManagerMessage, ManagerToNode};
 
 /// The most bytes in one piece.
 const PIECE: usize = 16 << 10;
 
 /// The manager's side: the messages that carry `word`. Whole words may be sent between them, but no pieces of another word.
-pub fn cut(word: ManagerWord) -> Vec<ManagerWord> {
+pub fn cut(word: ManagerMessage) -> Vec<ManagerMessage> {
     if word.encoded_len() <= PIECE {
         return vec![word];
     }
-    let mut rest = Bytes::from(ManagerToNode { word: Some(word) }.encode_to_vec());
+    let mut rest = Bytes::from(ManagerToNode { message: Some(word) }.encode_to_vec());
     let mut pieces = Vec::new();
     while !rest.is_empty() {
-        pieces.push(ManagerWord::Piece(Piece {
+        pieces.push(ManagerMessage::Chunk(Chunk {
             bytes: rest.split_to(PIECE.min(rest.len())),
             is_last: rest.is_empty(),
         }));
@@ -43,9 +43,9 @@ impl Pieces {
     ///
     /// # Errors
     /// The pieces make no message, or one that is too large.
-    pub fn join(&mut self, message: ManagerToNode) -> Result<Option<ManagerWord>, PieceError> {
-        let Some(ManagerWord::Piece(piece)) = message.word else {
-            return Ok(message.word);
+    pub fn join(&mut self, message: ManagerToNode) -> Result<Option<ManagerMessage>, PieceError> {
+        let Some(ManagerMessage::Chunk(piece)) = message.message else {
+            return Ok(message.message);
         };
         if self.0.len() + piece.bytes.len() > MAX_MESSAGE {
             return Err(PieceError::TooLarge);
@@ -55,7 +55,7 @@ impl Pieces {
             return Ok(None);
         }
         let whole = ManagerToNode::decode(&std::mem::take(&mut self.0)[..]);
-        Ok(whole.map_err(PieceError::Decode)?.word)
+        Ok(whole.map_err(PieceError::Decode)?.message)
     }
 }
 
@@ -65,17 +65,17 @@ mod tests {
 
     use super::*;
 
-    fn content(len: usize) -> ManagerWord {
-        ManagerWord::Content(PayloadItem {
+    fn content(len: usize) -> ManagerMessage {
+        ManagerMessage::Content(PayloadItem {
             data: vec![7; len].into(),
             ..PayloadItem::default()
         })
     }
 
-    fn receive(words: Vec<ManagerWord>) -> Result<Vec<ManagerWord>, PieceError> {
+    fn receive(words: Vec<ManagerMessage>) -> Result<Vec<ManagerMessage>, PieceError> {
         let mut pieces = Pieces::default();
         let received = words.into_iter().filter_map(|word| {
-            let bytes = ManagerToNode { word: Some(word) }.encode_to_vec();
+            let bytes = ManagerToNode { message: Some(word) }.encode_to_vec();
             assert!(bytes.len() < PIECE + 16);
             pieces
                 .join(ManagerToNode::decode(&bytes[..]).unwrap())

@@ -15,8 +15,8 @@ use crate::ca::token;
 use crate::clock::Clock;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, described, timely};
 use crate::rpc::tls::{self, TlsError};
-use crate::rpc::wire::service::ca_client::CaClient;
-use crate::rpc::wire::{IssueReply, IssueRequest, Nothing};
+use crate::rpc::wire::ca_client::CaClient;
+use crate::rpc::wire::{IssueRequest, IssueResponse};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,7 +42,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     let digest = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
     let config = Arc::new(tls::unverified().map_err(refused)?);
     let mut client = client(Trust::Anyone(config), address)?;
-    let root_pem = match timely(CALL_TIMEOUT, Nothing {}, |request| client.get_root(request)).await {
+    let root_pem = match timely(CALL_TIMEOUT, (), |request| client.get_root(request)).await {
         Ok(reply) => reply.root_pem,
         // It speaks gRPC, but has no such service.
         Err(status) if status.code() == Code::Unimplemented => {
@@ -66,7 +66,7 @@ pub async fn issue(
     root_pem: &str,
     request: IssueRequest,
     clock: &Clock,
-) -> Result<IssueReply, JoinError> {
+) -> Result<IssueResponse, JoinError> {
     let config = Arc::new(tls::pinned(root_pem).map_err(refused)?);
     let mut client = client(Trust::Pinned(config, clock.clone()), address)?;
     let reply = timely(CALL_TIMEOUT, request, |request| client.issue(request)).await;

@@ -183,7 +183,7 @@ async fn first_certificate(
                     raft_id: reply.raft_id,
                     managers: Managers {
                         addresses: reply.managers,
-                        roster: reply.roster,
+                        roster: reply.roster.unwrap_or_default(),
                     },
                 });
             }

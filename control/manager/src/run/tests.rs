@@ -36,7 +36,7 @@ use crate::raft::store::GroupError;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, session};
 use crate::rpc::gate::Gate;
-use crate::rpc::hello::Hello;
+use crate::rpc::wire::NodeStatus;
 
 /// The timeout of each wait, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -419,8 +419,8 @@ fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
     }
 }
 
-fn hello() -> Hello {
-    Hello {
+fn hello() -> NodeStatus {
+    NodeStatus {
         address: "127.0.0.9".to_string(),
         newest_level: level::NEWEST,
         ..Default::default()

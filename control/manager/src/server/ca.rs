@@ -15,7 +15,7 @@ use crate::ca::authority::{AuthorityError, KeyRequest, certify};
 use crate::ca::invitation::{Invitation, awaited_node};
 use crate::ca::token;
 use crate::raft::propose::ControlError;
-use crate::rpc::wire::service::ca_server::Ca;
+use crate::rpc::wire::ca_server::Ca;
 use crate::rpc::wire::*;
 
 fn signing(error: AuthorityError) -> Status {
@@ -58,13 +58,13 @@ impl Desk {
         key_request: &KeyRequest,
         node_id: &str,
         raft_id: u64,
-    ) -> Result<Response<IssueReply>, Status> {
+    ) -> Result<Response<IssueResponse>, Status> {
         let state = self.group.state().borrow().clone();
-        Ok(Response::new(IssueReply {
+        Ok(Response::new(IssueResponse {
             cert_pem: self.sign(&state, key_request, node_id)?,
             raft_id,
             managers: self.managers(),
-            roster: trust::roster(&state),
+            roster: Some(trust::roster(&state)),
         }))
     }
 
@@ -81,12 +81,12 @@ impl Desk {
 
 #[tonic::async_trait]
 impl Ca for Desk {
-    async fn get_root(&self, _request: Request<Nothing>) -> Result<Response<RootReply>, Status> {
+    async fn get_root(&self, _request: Request<()>) -> Result<Response<GetRootResponse>, Status> {
         let root_pem = self.cluster()?.root_ca_cert.clone();
-        Ok(Response::new(RootReply { root_pem }))
+        Ok(Response::new(GetRootResponse { root_pem }))
     }
 
-    async fn issue(&self, request: Request<IssueRequest>) -> Result<Response<IssueReply>, Status> {
+    async fn issue(&self, request: Request<IssueRequest>) -> Result<Response<IssueResponse>, Status> {
         let (_, caller, request) = request.into_parts();
         let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
         // Cheap checks first: anybody may call this.
@@ -139,7 +139,7 @@ impl Ca for Desk {
         self.issued(&key_request, &node_id, applied.raft_id)
     }
 
-    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
+    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
         let key_request = KeyRequest::read(&request.get_ref().csr_pem).map_err(signing)?;
@@ -164,11 +164,11 @@ impl Ca for Desk {
             .propose(Change::ReportNode(report))
             .await
             .map_err(proposing)?;
-        Ok(Response::new(RenewReply { cert_pem, root_pem }))
+        Ok(Response::new(RenewResponse { cert_pem, root_pem }))
     }
 
     /// The node tries its new certificate before it gives the old one up. That it got here is all it wants to know.
-    async fn prove(&self, _request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
-        Ok(Response::new(Nothing {}))
+    async fn verify(&self, _request: Request<()>) -> Result<Response<()>, Status> {
+        Ok(Response::new(()))
     }
 }

@@ -10,7 +10,7 @@ use super::Desk;
 use super::guard::caller;
 use crate::raft::catch_up::copied;
 use crate::raft::propose::ControlError;
-use crate::rpc::wire::service::control_server::Control;
+use crate::rpc::wire::control_server::Control;
 use crate::rpc::wire::*;
 
 fn status(error: ControlError) -> Status {
@@ -37,7 +37,7 @@ fn unknown(command: &[u8]) -> Option<Applied> {
 
 impl Desk {
     /// Commits a node's own change; a refusal of apply is an answer.
-    pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeReply>, Status> {
+    pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeResponse>, Status> {
         let applied = match self.proposer.propose(change).await {
             Ok(applied) => applied,
             Err(ControlError::Refused(refused)) => Applied {
@@ -46,7 +46,7 @@ impl Desk {
             },
             Err(error) => return Err(status(error)),
         };
-        Ok(Response::new(ProposeReply {
+        Ok(Response::new(ProposeResponse {
             applied: Some(applied),
         }))
     }
@@ -54,28 +54,28 @@ impl Desk {
 
 #[tonic::async_trait]
 impl Control for Desk {
-    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
+    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
         let command = request.into_inner().command;
         let applied = match unknown(&command) {
             Some(applied) => Some(applied),
             None => self.proposer.write_here(command).await.map_err(status)?,
         };
-        Ok(Response::new(ProposeReply { applied }))
+        Ok(Response::new(ProposeResponse { applied }))
     }
 
-    async fn read_index(&self, _request: Request<Nothing>) -> Result<Response<ReadIndexReply>, Status> {
+    async fn read_index(&self, _request: Request<()>) -> Result<Response<ReadIndexResponse>, Status> {
         let index = self.proposer.read_index_here().await.map_err(status)?;
-        Ok(Response::new(ReadIndexReply { index }))
+        Ok(Response::new(ReadIndexResponse { index }))
     }
 
-    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthReply>, Status> {
-        let mut reply = HealthReply::default();
+    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
+        let mut reply = HealthResponse::default();
         if self.group.leads() {
             let reachable = match request.into_inner().leaving {
                 Some(leaving) => self.pulses.present_for(leaving).await,
                 None => self.group.answering(),
             };
-            reply.leads = self.group.leads();
+            reply.is_leader = self.group.leads();
             reply.reachable = reachable.into_iter().collect();
             reply.copied = copied(&self.group);
         }
@@ -83,7 +83,7 @@ impl Control for Desk {
         Ok(Response::new(reply))
     }
 
-    async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
+    async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditResponse>, Status> {
         let raft_id = caller(&request)?.raft_id;
         let hashes = request.into_inner().hashes;
         let differs_at = if self.group.leads() {
@@ -91,20 +91,20 @@ impl Control for Desk {
         } else {
             None
         };
-        Ok(Response::new(AuditReply { differs_at }))
+        Ok(Response::new(AuditResponse { differs_at }))
     }
 
     async fn create_attachment(
         &self,
         request: Request<CreateAttachment>,
-    ) -> Result<Response<ProposeReply>, Status> {
+    ) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut create = request.into_inner();
         create.node_id = node_id;
         self.propose_for(Change::CreateAttachment(create)).await
     }
 
-    async fn report_move(&self, request: Request<ReportMove>) -> Result<Response<ProposeReply>, Status> {
+    async fn report_move(&self, request: Request<ReportMove>) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let report = ReportMove {
             node_id,
@@ -122,7 +122,7 @@ impl Control for Desk {
     async fn report_volume_job(
         &self,
         request: Request<ReportVolumeJob>,
-    ) -> Result<Response<ProposeReply>, Status> {
+    ) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let report = ReportVolumeJob {
             node_id,
@@ -140,7 +140,7 @@ impl Control for Desk {
     async fn report_volumes(
         &self,
         request: Request<ReportVolumes>,
-    ) -> Result<Response<ProposeReply>, Status> {
+    ) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut report = ReportVolumes {
             node_id,
@@ -160,7 +160,7 @@ impl Control for Desk {
         let is_known = state.volumes.count(By::Node, &report.node_id) > 0
             || state.volume_scans.contains_key(&report.node_id);
         if !is_known && report.markers.is_empty() {
-            return Ok(Response::new(ProposeReply {
+            return Ok(Response::new(ProposeResponse {
                 applied: Some(Applied::default()),
             }));
         }
@@ -170,7 +170,7 @@ impl Control for Desk {
     async fn report_replication(
         &self,
         request: Request<ReportReplication>,
-    ) -> Result<Response<ProposeReply>, Status> {
+    ) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let report = ReportReplication {
             node_id,
@@ -187,7 +187,7 @@ impl Control for Desk {
         self.propose_for(Change::ReportReplication(report)).await
     }
 
-    async fn report_lease(&self, request: Request<ReportLease>) -> Result<Response<ProposeReply>, Status> {
+    async fn report_lease(&self, request: Request<ReportLease>) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let report = ReportLease {
             node_id,
@@ -207,7 +207,7 @@ impl Control for Desk {
     async fn update_attachment(
         &self,
         request: Request<UpdateAttachment>,
-    ) -> Result<Response<ProposeReply>, Status> {
+    ) -> Result<Response<ProposeResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut update = request.into_inner();
         update.node_id = node_id;

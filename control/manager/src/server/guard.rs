@@ -1,7 +1,7 @@
 //! Checks for each call to a manager whether the caller may use the method. Closes the connections of removed or demoted nodes after a
 //! short delay. `swarm/src/core/trust.rs` defines what a certificate allows, and has the error texts.
 //!
-//! The rule of each method is in `control/build.rs`, beside its name. A path without a rule is refused. The check comes before
+//! The rule of each method is in `control/manager/proto/`, beside its name. A path without a rule is refused. The check comes before
 //! any of the call's content is read.
 
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::guard::caller;
 use super::{Desk, first_message};
 use crate::node_requests::LogError;
-use crate::rpc::wire::service::logs_server::Logs;
+use crate::rpc::wire::logs_server::Logs;
 use crate::rpc::wire::*;
 
 /// Pieces that wait for a slow reader; the node's stream waits when it is full.
@@ -19,17 +19,21 @@ const PIECES: usize = 8;
 
 #[tonic::async_trait]
 impl Logs for Desk {
-    async fn order(&self, request: Request<OrderLog>) -> Result<Response<Ordered>, Status> {
-        let OrderLog { node_id, order } = request.into_inner();
-        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerWord::Log(order));
+    async fn forward(
+        &self,
+        request: Request<ForwardLogRequest>,
+    ) -> Result<Response<ForwardResponse>, Status> {
+        let ForwardLogRequest { node_id, request } = request.into_inner();
+        let order = request.unwrap_or_default();
+        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerMessage::Log(order));
         Ok(Response::new(ordered.await))
     }
 
-    type PublishStream = Pin<Box<dyn Stream<Item = Result<Nothing, Status>> + Send>>;
+    type PublishStream = Pin<Box<dyn Stream<Item = Result<(), Status>> + Send>>;
 
     async fn publish(
         &self,
-        request: Request<Streaming<LogPiece>>,
+        request: Request<Streaming<LogChunk>>,
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut pieces = request.into_inner();
@@ -52,7 +56,7 @@ impl Logs for Desk {
 
 /// Copies until the log ends, however it ends. The node waits while the reader is slow.
 async fn hand_on(
-    mut pieces: Streaming<LogPiece>,
+    mut pieces: Streaming<LogChunk>,
     reader: &mpsc::Sender<Result<Vec<u8>, LogError>>,
     node_id: &str,
 ) {

@@ -8,22 +8,22 @@ use super::Desk;
 use super::guard::{caller, source};
 use crate::leader::joins::Joining;
 use crate::leader::members::MemberError;
-use crate::rpc::wire::service::membership_server::Membership;
+use crate::rpc::wire::membership_server::Membership;
 use crate::rpc::wire::*;
 
-fn done() -> MembershipReply {
-    MembershipReply {
+fn done() -> MembershipResponse {
+    MembershipResponse {
         done: true,
         ..Default::default()
     }
 }
 
-fn reply(result: Result<MembershipReply, MemberError>) -> Result<Response<MembershipReply>, Status> {
+fn reply(result: Result<MembershipResponse, MemberError>) -> Result<Response<MembershipResponse>, Status> {
     match result {
         Ok(reply) => Ok(Response::new(reply)),
-        Err(MemberError::NotLeading) => Ok(Response::new(MembershipReply::default())),
+        Err(MemberError::NotLeading) => Ok(Response::new(MembershipResponse::default())),
         Err(error) if error.is_passing() => Err(Status::unavailable(error.to_string())),
-        Err(error) => Ok(Response::new(MembershipReply {
+        Err(error) => Ok(Response::new(MembershipResponse {
             refused: Some(Refused {
                 code: Code::FailedPrecondition as i32,
                 message: error.to_string(),
@@ -35,19 +35,19 @@ fn reply(result: Result<MembershipReply, MemberError>) -> Result<Response<Member
 
 #[tonic::async_trait]
 impl Membership for Desk {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<MembershipReply>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<MembershipResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let address = request.into_inner().manager_address;
         let address = Some(address.as_str()).filter(|address| !address.is_empty());
         let joining = self.lead.joins.join(&node_id, address).await;
-        reply(joining.map(|joining| MembershipReply {
+        reply(joining.map(|joining| MembershipResponse {
             done: joining == Joining::Voter,
             refused: None,
             is_catching_up: joining == Joining::CatchingUp,
         }))
     }
 
-    async fn leave(&self, request: Request<Nothing>) -> Result<Response<MembershipReply>, Status> {
+    async fn leave(&self, request: Request<()>) -> Result<Response<MembershipResponse>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
         // Who cleans a copied disk does not mean the node that it was copied from.
         if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {

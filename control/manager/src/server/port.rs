@@ -30,8 +30,13 @@ use crate::ca::Identity;
 use crate::rpc::channel::{PATIENCE, limit_unacknowledged};
 use crate::rpc::gate::{Closable, Peer};
 use crate::rpc::tls::{self, PULSES, TlsError};
-use crate::rpc::wire::service::ca_server::CaServer;
-use crate::rpc::wire::service::routes;
+use crate::rpc::wire::ca_server::CaServer;
+use crate::rpc::wire::control_server::ControlServer;
+use crate::rpc::wire::dispatcher_server::DispatcherServer;
+use crate::rpc::wire::logs_server::LogsServer;
+use crate::rpc::wire::membership_server::MembershipServer;
+use crate::rpc::wire::raft_server::RaftServer;
+use crate::rpc::wire::reverse_tunnel_server::ReverseTunnelServer;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -133,11 +138,25 @@ async fn serve_nodes(
     desk: Arc<Desk>,
     incoming: mpsc::Receiver<io::Result<Stream>>,
 ) -> Result<(), tonic::transport::Error> {
+    // The generated servers have these methods, but share no trait.
+    macro_rules! service {
+        ($server:ident) => {
+            $server::from_arc(desk.clone())
+                .max_decoding_message_size(MAX_MESSAGE)
+                .max_encoding_message_size(MAX_MESSAGE)
+        };
+    }
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(PATIENCE))
         .layer(guarding(desk.guard.clone()))
-        .add_routes(routes(&desk, MAX_MESSAGE))
+        .add_service(service!(RaftServer))
+        .add_service(service!(ControlServer))
+        .add_service(service!(CaServer))
+        .add_service(service!(MembershipServer))
+        .add_service(service!(DispatcherServer))
+        .add_service(service!(LogsServer))
+        .add_service(service!(ReverseTunnelServer))
         .serve_with_incoming(ReceiverStream::new(incoming))
         .await
 }

@@ -15,7 +15,7 @@ use tonic::transport::Server;
 use super::Desk;
 use super::guard::guarding;
 use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
-use crate::rpc::wire::service::raft_server::RaftServer;
+use crate::rpc::wire::raft_server::RaftServer;
 
 /// Serves until no more connections can come. To be called on that thread.
 pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {

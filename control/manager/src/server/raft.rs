@@ -13,7 +13,7 @@ use crate::raft::answer;
 use crate::raft::hand_over::take_over;
 use crate::raft::meet::met;
 use crate::raft::types::*;
-use crate::rpc::wire::service::raft_server::Raft;
+use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
 
 /// Larger than any state; bounds what a peer can make this manager hold.
@@ -46,15 +46,21 @@ impl Desk {
 
 #[tonic::async_trait]
 impl Raft for Desk {
-    async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
-        speaks_as(&caller(&request)?, request.get_ref().vote.leader)?;
+    async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
+        speaks_as(
+            &caller(&request)?,
+            request.get_ref().vote.unwrap_or_default().leader,
+        )?;
         self.is_meant(request.get_ref().to)?;
         let reply = answer::append(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
-    async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
-        speaks_as(&caller(&request)?, request.get_ref().vote.leader)?;
+    async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
+        speaks_as(
+            &caller(&request)?,
+            request.get_ref().vote.unwrap_or_default().leader,
+        )?;
         self.is_meant(request.get_ref().to)?;
         let reply = answer::vote(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
@@ -63,7 +69,7 @@ impl Raft for Desk {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<SnapshotChunk>>,
-    ) -> Result<Response<SnapshotReply>, Status> {
+    ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody sends this snapshot"))?;
         let mut chunks = request.into_inner();
@@ -95,12 +101,12 @@ impl Raft for Desk {
         Ok(Response::new(reply))
     }
 
-    async fn meet(&self, request: Request<Whereabouts>) -> Result<Response<Whereabouts>, Status> {
+    async fn discover(&self, request: Request<PeerAddresses>) -> Result<Response<PeerAddresses>, Status> {
         let reply = met(&self.group, &caller(&request)?, request.get_ref());
         Ok(Response::new(reply))
     }
 
-    async fn take_over(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
+    async fn timeout_now(&self, request: Request<()>) -> Result<Response<()>, Status> {
         let node_id = caller(&request)?.node_id;
         let leader = self.group.leader().borrow().clone();
         if leader.is_none_or(|leader| leader.node_id != node_id) {
@@ -109,16 +115,19 @@ impl Raft for Desk {
             ));
         }
         take_over(&self.group).await.map_err(stopped)?;
-        Ok(Response::new(Nothing {}))
+        Ok(Response::new(()))
     }
 
-    async fn pulse(&self, request: Request<PulseRequest>) -> Result<Response<PulseReply>, Status> {
+    async fn heartbeat(
+        &self,
+        request: Request<HeartbeatRequest>,
+    ) -> Result<Response<HeartbeatResponse>, Status> {
         speaks_as(&caller(&request)?, request.get_ref().leader)?;
         self.is_meant(request.get_ref().to)?;
         Ok(Response::new(answer::pulse(&self.group, request.into_inner())))
     }
 
-    async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteReply>, Status> {
+    async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteResponse>, Status> {
         let raft_id = caller(&request)?.raft_id;
         let reply = answer::pre_vote(&self.group, raft_id, request.into_inner());
         Ok(Response::new(reply))

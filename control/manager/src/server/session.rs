@@ -12,24 +12,24 @@ use super::budget::Budget;
 use super::guard::{caller, source};
 use super::{Desk, first_message};
 use crate::raft::recall::hear_node;
-use crate::rpc::wire::service::dispatcher_server::Dispatcher;
+use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{contents, pieces};
 
-/// What a `Hello` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
+/// What a `NodeStatus` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
 const HELLO_COST: usize = 64 << 10;
 
 /// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
 async fn receive(
     messages: &mut Streaming<NodeToManager>,
     budget: &Budget,
-) -> Result<Option<NodeWord>, Status> {
+) -> Result<Option<AgentMessage>, Status> {
     while let Some(message) = messages.message().await? {
-        let Some(word) = message.word else { continue };
+        let Some(word) = message.message else { continue };
         let cost = match &word {
-            NodeWord::Hello(_) => HELLO_COST,
-            NodeWord::Report(report) => report.decoded_overhead(),
-            NodeWord::Heartbeat(_) | NodeWord::Applied(_) => 0,
+            AgentMessage::Status(_) => HELLO_COST,
+            AgentMessage::Report(report) => report.decoded_overhead(),
+            AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => 0,
         };
         budget.spend(cost).await;
         return Ok(Some(word));
@@ -37,8 +37,8 @@ async fn receive(
     Ok(None)
 }
 
-fn say(word: ManagerWord) -> ManagerToNode {
-    ManagerToNode { word: Some(word) }
+fn say(word: ManagerMessage) -> ManagerToNode {
+    ManagerToNode { message: Some(word) }
 }
 
 impl Desk {
@@ -56,7 +56,7 @@ impl Desk {
 impl Dispatcher for Desk {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<ManagerToNode, Status>> + Send>>;
 
-    async fn leader(&self, _: Request<Nothing>) -> Result<Response<Redirect>, Status> {
+    async fn get_leader(&self, _: Request<()>) -> Result<Response<Redirect>, Status> {
         Ok(Response::new(self.redirect()))
     }
 
@@ -66,9 +66,9 @@ impl Dispatcher for Desk {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
         let mut words = request.into_inner();
-        let first = first_message(&mut words, "a session begins with Hello").await?;
-        let Some(NodeWord::Hello(mut hello)) = first.word else {
-            return Err(Status::invalid_argument("a session begins with Hello"));
+        let first = first_message(&mut words, "a session begins with NodeStatus").await?;
+        let Some(AgentMessage::Status(mut hello)) = first.message else {
+            return Err(Status::invalid_argument("a session begins with NodeStatus"));
         };
         level::admits(&self.group.state().borrow(), hello.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
@@ -80,18 +80,20 @@ impl Dispatcher for Desk {
         if let Some(seen) = &hello.seen {
             hear_node(&self.proposer, &node_id, seen).await;
         }
-        let held = std::mem::take(&mut hello.held);
+        let held = hello.cached.take().unwrap_or_default();
         let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
-            let redirect = ManagerWord::Redirect(self.redirect());
+            let redirect = ManagerMessage::Redirect(self.redirect());
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(say(redirect))))));
         };
         let lead = self.lead.clone();
         let id = session.id;
         tokio::spawn(async move {
             if let Some(hello) = session.unheard {
-                lead.dispatcher.hear(&node_id, id, NodeWord::Hello(hello)).await;
+                lead.dispatcher
+                    .hear(&node_id, id, AgentMessage::Status(hello))
+                    .await;
             }
             // Ends with the node's stream, or with the session when the leader drops it.
             while let Some(next) = session

@@ -16,25 +16,32 @@ use tonic::{Request, Response, Status, Streaming};
 use super::guard::caller;
 use super::{Desk, first_message};
 use crate::rpc::line::{End, PIECES, line};
-use crate::rpc::wire::service::visits_server::Visits;
+use crate::rpc::wire::reverse_tunnel_server::ReverseTunnel;
 use crate::rpc::wire::*;
 
 /// The bytes that a relay passes on at a time.
 const RELAYED: usize = 64 << 10;
 
 #[tonic::async_trait]
-impl Visits for Desk {
-    async fn order(&self, request: Request<OrderVisit>) -> Result<Response<Ordered>, Status> {
-        let OrderVisit { node_id, order } = request.into_inner();
-        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerWord::Visit(order));
+impl ReverseTunnel for Desk {
+    async fn forward(
+        &self,
+        request: Request<ForwardTunnelRequest>,
+    ) -> Result<Response<ForwardResponse>, Status> {
+        let ForwardTunnelRequest { node_id, request } = request.into_inner();
+        let order = request.unwrap_or_default();
+        let ordered = self
+            .lead
+            .dispatcher
+            .pass_on(&node_id, ManagerMessage::Tunnel(order));
         Ok(Response::new(ordered.await))
     }
 
-    type OpenStream = Pin<Box<dyn Stream<Item = Result<VisitPiece, Status>> + Send>>;
+    type OpenStream = Pin<Box<dyn Stream<Item = Result<TunnelChunk, Status>> + Send>>;
 
     async fn open(
         &self,
-        request: Request<Streaming<VisitPiece>>,
+        request: Request<Streaming<TunnelChunk>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut pieces = request.into_inner();
@@ -52,7 +59,7 @@ impl Visits for Desk {
 
     async fn relay(
         &self,
-        request: Request<Streaming<VisitPiece>>,
+        request: Request<Streaming<TunnelChunk>>,
     ) -> Result<Response<Self::RelayStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut pieces = request.into_inner();
@@ -74,9 +81,9 @@ impl Visits for Desk {
             .filter(|(from, _)| **from == node_id);
         let (_, to) =
             ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
-        let order = VisitOrder {
+        let order = TunnelRequest {
             move_id,
-            ..VisitOrder::default()
+            ..TunnelRequest::default()
         };
         let target = self.orders.open(to, order).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Dispatcher, heartbeat_period};
 use crate::leader::progress::release;
-use crate::rpc::wire::ManagerWord;
+use crate::rpc::wire::ManagerMessage;
 
 /// When to look again at a node that had to wait.
 const RETRY: Duration = Duration::from_millis(50);
@@ -245,7 +245,7 @@ impl Dispatcher {
         if message.is_some_and(|message| {
             session
                 .words
-                .try_send(ManagerWord::Assignments(message.into()))
+                .try_send(ManagerMessage::Assignments(message.into()))
                 .is_err()
         }) {
             return false;

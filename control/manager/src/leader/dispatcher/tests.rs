@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 
 use super::*;
 use crate::clock::Clock;
-use crate::rpc::wire::LogOrder;
+use crate::rpc::wire::LogRequest;
 
 fn leading(places: usize) -> (Dispatcher, mpsc::Receiver<News>) {
     let (sender, mut news) = mpsc::channel(places);
@@ -15,11 +15,14 @@ fn leading(places: usize) -> (Dispatcher, mpsc::Receiver<News>) {
 }
 
 fn open(dispatcher: &Dispatcher) -> Opened {
-    dispatcher.open("n1", None, Hello::default()).unwrap().unwrap()
+    dispatcher
+        .open("n1", None, NodeStatus::default())
+        .unwrap()
+        .unwrap()
 }
 
 fn orders(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
-    join_all((0..count).map(|_| dispatcher.order("n1", ManagerWord::Log(LogOrder::default()))))
+    join_all((0..count).map(|_| dispatcher.order("n1", ManagerMessage::Log(LogRequest::default()))))
 }
 
 #[test]
@@ -27,9 +30,9 @@ fn a_copied_disk_takes_no_session_from_its_original() {
     let (dispatcher, _news) = leading(16);
     let (home, away) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
     let open = |source| {
-        let hello = Hello {
+        let hello = NodeStatus {
             address: "10.0.0.1".to_string(),
-            ..Hello::default()
+            ..NodeStatus::default()
         };
         dispatcher
             .open("n1", source, hello)
@@ -53,7 +56,10 @@ async fn a_slow_node_gets_every_order() {
     let node = async {
         for _ in 0..200 {
             tokio::time::sleep(Duration::from_millis(10)).await;
-            assert!(matches!(session.orders.recv().await, Some(ManagerWord::Log(_))));
+            assert!(matches!(
+                session.orders.recv().await,
+                Some(ManagerMessage::Log(_))
+            ));
         }
     };
     let (told, ()) = tokio::join!(orders(&dispatcher, 200), node);
@@ -67,8 +73,8 @@ async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
     let mut told = std::pin::pin!(orders(&dispatcher, ORDERS + 1));
     assert!(told.as_mut().now_or_never().is_none());
     dispatcher.tell_seen(&Seen::default());
-    assert!(matches!(session.words.try_recv(), Ok(ManagerWord::Welcome(_))));
-    assert!(matches!(session.words.try_recv(), Ok(ManagerWord::Seen(_))));
+    assert!(matches!(session.words.try_recv(), Ok(ManagerMessage::Welcome(_))));
+    assert!(matches!(session.words.try_recv(), Ok(ManagerMessage::Seen(_))));
     dispatcher.drop_session("n1");
     assert_eq!(told.await.pop(), Some(false));
 }
@@ -78,7 +84,8 @@ async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
     let (dispatcher, mut news) = leading(1);
     // The greeting of the session fills the queue, and a second greeting waits for room.
     let session = open(&dispatcher);
-    let mut waiting = std::pin::pin!(dispatcher.hear("n1", session.id, NodeWord::Hello(Hello::default())));
+    let mut waiting =
+        std::pin::pin!(dispatcher.hear("n1", session.id, AgentMessage::Status(NodeStatus::default())));
     assert!(waiting.as_mut().now_or_never().is_none());
     dispatcher.end();
     dispatcher.begin(&mut news);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::leader::dispatcher::feed::COMPLETE_SETS;
-use crate::rpc::wire::LogOrder;
+use crate::rpc::wire::LogRequest;
 
 fn dispatching() -> Leader {
     let leader = Leader::of(&["a", "b"]);
@@ -58,12 +58,12 @@ async fn a_session_gets_a_welcome_then_everything_then_only_differences() {
     let words = a.read().await;
     assert!(matches!(
         words[..],
-        [ManagerWord::Welcome(_), ManagerWord::Assignments(_)]
+        [ManagerMessage::Welcome(_), ManagerMessage::Assignments(_)]
     ));
     assert_eq!(a.items.peers.len(), 2);
     move_node(&leader, "b", 2);
     let words = a.read().await;
-    let [ManagerWord::Assignments(difference)] = &words[..] else {
+    let [ManagerMessage::Assignments(difference)] = &words[..] else {
         panic!("{} words", words.len());
     };
     assert_eq!(Vec::from_iter(difference.changes.put.peers.keys()), ["b"]);
@@ -125,10 +125,10 @@ async fn a_new_session_replaces_the_old_one_and_gets_everything_again() {
     let mut old = leader.open("a");
     old.read().await;
     let mut new = leader.open("a");
-    assert!(matches!(old.read().await[..], [ManagerWord::Redirect(_)]));
+    assert!(matches!(old.read().await[..], [ManagerMessage::Redirect(_)]));
     new.read().await;
     assert_eq!(new.items.peers.len(), 2);
-    old.say(NodeWord::Applied(new.at));
+    old.say(AgentMessage::Applied(new.at));
     leader.dispatcher.close("a", old.opened.id);
     assert!(old.has_ended() && !new.has_ended());
     assert_eq!(leader.dispatcher.tables()["a"], 0);
@@ -179,9 +179,9 @@ async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
     let order = async |node_id: &str| {
         let ordered = leader
             .dispatcher
-            .pass_on(node_id, ManagerWord::Log(LogOrder::default()))
+            .pass_on(node_id, ManagerMessage::Log(LogRequest::default()))
             .await;
-        (ordered.leads, ordered.told)
+        (ordered.is_leader, ordered.delivered)
     };
     assert_eq!(order("a").await, (true, true));
     assert_eq!(order("b").await, (true, false));
@@ -219,7 +219,7 @@ async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_kee
     leader.dispatch();
     settle().await;
     assert_eq!(served(&sessions), COMPLETE_SETS);
-    sessions[0].say(NodeWord::Applied(1));
+    sessions[0].say(AgentMessage::Applied(1));
     settle().await;
     assert_eq!(served(&sessions), COMPLETE_SETS + 1);
     pass(2).await;
@@ -231,12 +231,12 @@ async fn a_new_leader_sends_only_the_peers_that_have_changed_since_the_old_leade
     let complete_set = async |leader: &Leader, peers_digest: Vec<u8>| {
         let mut session = leader.open_with(
             "a",
-            Hello {
+            NodeStatus {
                 peers_digest,
                 ..hello("")
             },
         );
-        let Some(ManagerWord::Assignments(set)) = session.read().await.pop() else {
+        let Some(ManagerMessage::Assignments(set)) = session.read().await.pop() else {
             panic!("no assignments");
         };
         ((set.keeps_peers, set.changes.put.peers.len()), set.peers_digest)

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::leader::{clocks, liveness, reach};
-use crate::rpc::hello::Reach;
+use crate::rpc::wire::Reachability;
 use crate::rpc::wire::Report;
 
 fn watching(node_ids: &[&str]) -> Leader {
@@ -41,9 +41,9 @@ async fn reports_greetings_and_acknowledgements_are_no_heartbeats() {
     let leader = watching(&["a"]);
     let a = leader.open("a");
     pass(10).await;
-    a.say(NodeWord::Report(Report::default()));
-    a.say(NodeWord::Hello(hello("")));
-    a.say(NodeWord::Applied(1));
+    a.say(AgentMessage::Report(Report::default()));
+    a.say(AgentMessage::Status(hello("")));
+    a.say(AgentMessage::Applied(1));
     pass(6).await;
     assert!(is_down(&leader, "a"));
 }
@@ -85,11 +85,11 @@ async fn a_node_that_returns_has_the_state_that_it_reports() {
     let leader = watching(&["a"]);
     pass(16).await;
     assert!(is_down(&leader, "a"));
-    let unable = Hello {
-        is_unable: true,
+    let unable = NodeStatus {
+        is_unschedulable: true,
         ..hello("the disk is full")
     };
-    leader.open("a").say(NodeWord::Hello(unable));
+    leader.open("a").say(AgentMessage::Status(unable));
     pass(1).await;
     let node = leader.log.node("a");
     assert_eq!(
@@ -132,7 +132,7 @@ async fn a_shorter_heartbeat_period_is_announced_and_counts_from_the_change() {
     pass(10).await;
     set_period(&leader, 1);
     let words = a.read().await;
-    assert!(matches!(&words[0], ManagerWord::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
+    assert!(matches!(&words[0], ManagerMessage::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
     pass(2).await;
     assert!(!is_down(&leader, "a"));
     pass(2).await;
@@ -147,7 +147,7 @@ async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
     let mut a = leader.open("a");
     leader.dispatch();
     let periods = a.read().await.into_iter().filter_map(|word| match word {
-        ManagerWord::Welcome(welcome) => Some(welcome.heartbeat_period_ms),
+        ManagerMessage::Welcome(welcome) => Some(welcome.heartbeat_period_ms),
         _ => None,
     });
     assert_eq!(Vec::from_iter(periods).pop(), Some(1000));
@@ -192,9 +192,11 @@ fn with_a_node_cut_off() -> (Leader, Session) {
     (leader, c)
 }
 
-fn tested(cut: &[u32]) -> NodeWord {
-    let reach = Some(Reach { cut: cut.to_vec() });
-    NodeWord::Hello(Hello { reach, ..hello("") })
+fn tested(cut: &[u32]) -> AgentMessage {
+    let reach = Some(Reachability {
+        unreachable: cut.to_vec(),
+    });
+    AgentMessage::Status(NodeStatus { reach, ..hello("") })
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,7 +226,7 @@ async fn heartbeats_that_wait_behind_a_report_are_not_missed() {
     while leader.open("b").opened.unheard.is_none() {}
     let waiting = leader
         .dispatcher
-        .hear("a", a.opened.id, NodeWord::Report(Report::default()));
+        .hear("a", a.opened.id, AgentMessage::Report(Report::default()));
     tokio::join!(waiting, async {
         pass(60).await;
         assert!(!is_down(&leader, "a") && is_down(&leader, "b"));

@@ -18,12 +18,12 @@ async fn reporting() -> (Leader, Session, Session) {
     (leader, a, b)
 }
 
-fn report(task_id: &str) -> NodeWord {
+fn report(task_id: &str) -> AgentMessage {
     let reports = vec![TaskReport {
         task_id: task_id.to_string(),
         status: TaskStatus::default(),
     }];
-    NodeWord::Report(Report { reports })
+    AgentMessage::Report(Report { reports })
 }
 
 /// Each proposal as its node and its tasks, or its node and its message.
@@ -49,7 +49,7 @@ async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greet
     a.say(report("1"));
     b.say(report("2"));
     a.say(report("3"));
-    a.say(NodeWord::Hello(hello("full")));
+    a.say(AgentMessage::Status(hello("full")));
     settle().await;
     assert_eq!(proposed(&leader), ["a says full", "a: 1 3", "b: 2"]);
 }
@@ -87,8 +87,8 @@ async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
 async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_greets_again() {
     let (leader, a, b) = reporting().await;
     leader.log.fail(1);
-    a.say(NodeWord::Hello(hello("lost")));
-    b.say(NodeWord::Hello(hello("kept")));
+    a.say(AgentMessage::Status(hello("lost")));
+    b.say(AgentMessage::Status(hello("kept")));
     settle().await;
     assert!(a.has_ended() && !b.has_ended());
     assert_eq!(leader.log.node("b").message, "kept");
@@ -97,8 +97,8 @@ async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_gr
 #[tokio::test(start_paused = true)]
 async fn a_replaced_session_reports_nothing() {
     let (leader, old, _b) = reporting().await;
-    leader.open("a").say(NodeWord::Hello(hello("new")));
-    old.say(NodeWord::Hello(hello("old")));
+    leader.open("a").say(AgentMessage::Status(hello("new")));
+    old.say(AgentMessage::Status(hello("old")));
     old.say(report("1"));
     settle().await;
     assert_eq!(proposed(&leader), ["a says new"]);
@@ -108,7 +108,7 @@ async fn a_replaced_session_reports_nothing() {
 async fn a_stream_of_hellos_adds_one_proposal_to_a_batch() {
     let (leader, a, b) = reporting().await;
     for number in 1..=10 {
-        a.say(NodeWord::Hello(hello(&number.to_string())));
+        a.say(AgentMessage::Status(hello(&number.to_string())));
     }
     b.say(report("1"));
     settle().await;

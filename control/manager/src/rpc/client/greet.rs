@@ -9,8 +9,7 @@ use tonic::{Code, Status};
 use crate::clock::Clock;
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
 use crate::rpc::tls;
-use crate::rpc::wire::Nothing;
-use crate::rpc::wire::service::ca_client::CaClient;
+use crate::rpc::wire::ca_client::CaClient;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,7 +25,7 @@ pub enum GreetError {
 pub async fn greet(credentials: &Credentials, address: &str) -> Result<(), GreetError> {
     let call = async {
         let mut client = client(Trust::Member(credentials.clone()), address)?;
-        client.prove(Nothing {}).await
+        client.verify(()).await
     };
     let answer = timeout(TIMEOUT, call).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time")));
@@ -43,7 +42,7 @@ pub async fn is_manager_at(root_pem: &str, clock: &Clock, address: &str) -> bool
     let call = async {
         let config = tls::pinned(root_pem).map_err(|error| Status::internal(error.to_string()))?;
         let mut client = client(Trust::Pinned(Arc::new(config), clock.clone()), address)?;
-        client.get_root(Nothing {}).await
+        client.get_root(()).await
     };
     matches!(timeout(TIMEOUT, call).await, Ok(Ok(_)))
 }

@@ -16,8 +16,7 @@ use tonic::transport::Channel;
 
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, timely};
 use crate::rpc::gate::LastRead;
-use crate::rpc::wire::Nothing;
-use crate::rpc::wire::service::dispatcher_client::DispatcherClient;
+use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
 /// After this silence, the node asks the other managers. A healthy manager answers a ping each second.
 const SILENCE: Duration = Duration::from_millis(2500);
@@ -70,7 +69,7 @@ impl Managers for Dialed {
                 .ok()?,
         };
         let mut client = DispatcherClient::new(channel.clone());
-        let answer = timely(ASK_TIMEOUT, Nothing {}, |request| client.leader(request)).await;
+        let answer = timely(ASK_TIMEOUT, (), |request| client.get_leader(request)).await;
         let leader = answer.ok()?.leader;
         *self.kept.lock() = Some((address.to_string(), channel));
         Some(leader)

@@ -18,13 +18,13 @@ use crate::ca::Identity;
 use crate::ca::authority::{AuthorityError, make_request};
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described, within};
 use crate::rpc::line::{End, Line, PIECES, line};
-use crate::rpc::wire::service::ca_client::CaClient;
-use crate::rpc::wire::service::control_client::ControlClient;
-use crate::rpc::wire::service::logs_client::LogsClient;
-use crate::rpc::wire::service::membership_client::MembershipClient;
-use crate::rpc::wire::service::visits_client::VisitsClient;
+use crate::rpc::wire::ca_client::CaClient;
+use crate::rpc::wire::control_client::ControlClient;
+use crate::rpc::wire::logs_client::LogsClient;
+use crate::rpc::wire::membership_client::MembershipClient;
+use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{
-    JoinRequest, LogOrder, LogPiece, MembershipReply, Nothing, RenewRequest, VisitOrder, VisitPiece,
+    JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
 };
 
 /// As long as a manager waits for a new leader.
@@ -206,8 +206,8 @@ impl NodeClient {
             ..self.credentials.clone()
         };
         let proving = NodeClient::new(credentials);
-        let proven = proving.call(CALL_TIMEOUT, Nothing {}, |channel, request| async {
-            Ok(Some(CaClient::new(channel).prove(request).await?))
+        let proven = proving.call(CALL_TIMEOUT, (), |channel, request| async {
+            Ok(Some(CaClient::new(channel).verify(request).await?))
         });
         proven.await.map(|_| ())
     }
@@ -216,8 +216,8 @@ impl NodeClient {
     /// its reader is slow.
     pub async fn publish_log(
         &self,
-        order: &LogOrder,
-        pieces: mpsc::Receiver<LogPiece>,
+        order: &LogRequest,
+        pieces: mpsc::Receiver<LogChunk>,
     ) -> Result<(), ClientError> {
         let unreachable = |last: String| ClientError::Unreachable { last };
         let mut client = LogsClient::new(self.to_manager(&order.address, &order.manager_id)?);
@@ -238,9 +238,9 @@ impl NodeClient {
     }
 
     /// Opens the connection that a manager ordered.
-    pub async fn open_visit(&self, order: &VisitOrder) -> Result<Line, ClientError> {
-        let mut client = VisitsClient::new(self.to_manager(&order.address, &order.manager_id)?);
-        let open = |pieces: ReceiverStream<VisitPiece>| async move { client.open(pieces).await };
+    pub async fn open_visit(&self, order: &TunnelRequest) -> Result<Line, ClientError> {
+        let mut client = ReverseTunnelClient::new(self.to_manager(&order.address, &order.manager_id)?);
+        let open = |pieces: ReceiverStream<TunnelChunk>| async move { client.open(pieces).await };
         self.open_line(&order.address, &order.id, open).await
     }
 
@@ -258,8 +258,8 @@ impl NodeClient {
             last: "no manager is known".to_string(),
         });
         for address in managers {
-            let mut client = VisitsClient::new(self.to_manager(&address, ANY_MANAGER)?);
-            let relay = |pieces: ReceiverStream<VisitPiece>| async move { client.relay(pieces).await };
+            let mut client = ReverseTunnelClient::new(self.to_manager(&address, ANY_MANAGER)?);
+            let relay = |pieces: ReceiverStream<TunnelChunk>| async move { client.relay(pieces).await };
             opened = self.open_line(&address, move_id, relay).await;
             if opened.is_ok() {
                 break;
@@ -273,14 +273,14 @@ impl NodeClient {
         &self,
         address: &str,
         id: &str,
-        call: impl FnOnce(ReceiverStream<VisitPiece>) -> F,
+        call: impl FnOnce(ReceiverStream<TunnelChunk>) -> F,
     ) -> Result<Line, ClientError>
     where
-        F: Future<Output = Result<tonic::Response<Streaming<VisitPiece>>, Status>>,
+        F: Future<Output = Result<tonic::Response<Streaming<TunnelChunk>>, Status>>,
     {
-        let first = VisitPiece {
+        let first = TunnelChunk {
             id: id.to_string(),
-            ..VisitPiece::default()
+            ..TunnelChunk::default()
         };
         let (sender, pieces) = mpsc::channel(PIECES);
         let failed = |reason: String| ClientError::Unreachable {
@@ -319,7 +319,7 @@ impl NodeClient {
 
     /// As [`Self::leave`], and waits that long for a leader.
     pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
-        let reply = self.call(patience, Nothing {}, |channel, request| async {
+        let reply = self.call(patience, (), |channel, request| async {
             of_leader(MembershipClient::new(channel).leave(request).await)
         });
         granted(reply.await?)
@@ -346,11 +346,11 @@ impl NodeClient {
 /// The leader's answer to a join or leave; `None` from other managers. Both requests may be repeated, so a call that broke
 /// counts as one that did not arrive.
 fn of_leader(
-    answer: Result<tonic::Response<MembershipReply>, Status>,
-) -> Result<Option<MembershipReply>, Status> {
+    answer: Result<tonic::Response<MembershipResponse>, Status>,
+) -> Result<Option<MembershipResponse>, Status> {
     match answer.map(tonic::Response::into_inner) {
         Ok(reply) => Ok((reply.done || reply.is_catching_up).then_some(reply)),
-        Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipReply {
+        Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipResponse {
             done: true,
             refused: Some(Refused {
                 code: skep_model::Code::AlreadyExists as i32,
@@ -362,7 +362,7 @@ fn of_leader(
     }
 }
 
-fn granted(reply: MembershipReply) -> Result<(), ClientError> {
+fn granted(reply: MembershipResponse) -> Result<(), ClientError> {
     match reply.refused {
         Some(refused) => Err(ClientError::Refused(refused)),
         None => Ok(()),

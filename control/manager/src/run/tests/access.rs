@@ -8,7 +8,6 @@ use super::*;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, within};
 use crate::rpc::client::NodeClient;
 use crate::rpc::tls;
-use crate::rpc::wire::Nothing;
 use crate::server::METHODS;
 
 const SECOND: Duration = Duration::from_secs(5);
@@ -35,9 +34,9 @@ const SERVED: &[(&str, &str)] = &[
     ("Raft/Vote", "-----+----+-"),
     ("Raft/InstallSnapshot", "-----+----+-"),
     ("Raft/PreVote", "-----+----+-"),
-    ("Raft/Meet", "-----+----+-"),
-    ("Raft/Pulse", "-----+----+-"),
-    ("Raft/TakeOver", "-----+----+-"),
+    ("Raft/Discover", "-----+----+-"),
+    ("Raft/Heartbeat", "-----+----+-"),
+    ("Raft/TimeoutNow", "-----+----+-"),
     ("Control/Propose", "-----+----+-"),
     ("Control/ReadIndex", "-----+----+-"),
     ("Control/Health", "-----+----+-"),
@@ -52,14 +51,14 @@ const SERVED: &[(&str, &str)] = &[
     ("Ca/GetRoot", "+--++++-+++-"),
     ("Ca/Issue", "+--++++-+++-"),
     ("Ca/Renew", "---++++--++-"),
-    ("Ca/Prove", "---++++--++-"),
-    ("Logs/Order", "-----+----+-"),
+    ("Ca/Verify", "---++++--++-"),
+    ("Logs/Forward", "-----+----+-"),
     ("Logs/Publish", "---++++--++-"),
-    ("Visits/Order", "-----+----+-"),
-    ("Visits/Open", "---++++--++-"),
-    ("Visits/Relay", "---++++--++-"),
+    ("ReverseTunnel/Forward", "-----+----+-"),
+    ("ReverseTunnel/Open", "---++++--++-"),
+    ("ReverseTunnel/Relay", "---++++--++-"),
     ("Dispatcher/Session", "---++++--++-"),
-    ("Dispatcher/Leader", "---++++--++-"),
+    ("Dispatcher/GetLeader", "---++++--++-"),
     ("Membership/Join", "-----+----+-"),
     ("Membership/Leave", "---++++-+++-"),
 ];
@@ -67,8 +66,8 @@ const SERVED: &[(&str, &str)] = &[
 /// Calls a method with an empty message: what the manager made of it.
 async fn call(channel: &Channel, path: &'static str) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
-    let codec = tonic_prost::ProstCodec::<Nothing, Nothing>::default();
-    let request = within(tokio_stream::iter([Nothing {}]), SECOND);
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
+    let request = within(tokio_stream::iter([()]), SECOND);
     client
         .ready()
         .await
@@ -242,7 +241,7 @@ async fn forged(node: &Node, identity: &Identity) -> Identity {
     name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
     name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 5]), "9.9.1.9");
     let csr_pem = params.serialize_request(&key).unwrap().pem().unwrap();
-    let mut client = crate::rpc::wire::service::ca_client::CaClient::new(channel_as(member(identity), node));
+    let mut client = crate::rpc::wire::ca_client::CaClient::new(channel_as(member(identity), node));
     let request = within(crate::rpc::wire::RenewRequest { csr_pem }, SECOND);
     let reply = client.renew(request).await.unwrap().into_inner();
     let identity = Identity::from_pem(reply.cert_pem, key.serialize_pem(), reply.root_pem).unwrap();

@@ -6,13 +6,13 @@ use prost::Message;
 use super::*;
 use crate::raft::types::{LogEntry, LogId, Proposal, Vote};
 use crate::rpc::channel::{Dialer, Trust, within};
-use crate::rpc::wire::service::raft_client::RaftClient;
-use crate::rpc::wire::{AppendReply, AppendRequest};
+use crate::rpc::wire::raft_client::RaftClient;
+use crate::rpc::wire::{AppendRequest, AppendResponse};
 
 const EVIL: &str = "evil";
 
 /// Sends an entry of a higher term, as if the caller led, and says that it is committed.
-async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendReply, tonic::Status> {
+async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendResponse, tonic::Status> {
     let metrics = to.running.group().core().metrics().borrow().clone();
     let term = metrics.current_term + 1000;
     let last = to.running.group().last_log_id().unwrap();
@@ -27,7 +27,7 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
         payload: EntryPayload::Normal(Proposal(command.encode_to_vec())),
     };
     let request = AppendRequest {
-        vote: Vote::new_committed(term, speaks_as).into(),
+        vote: Some(Vote::new_committed(term, speaks_as).into()),
         prev: Some(last.into()),
         entries: vec![(&entry).into()],
         commit: Some(log_id.into()),

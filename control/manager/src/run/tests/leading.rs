@@ -327,7 +327,7 @@ async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
         },
         hello: hello(),
     });
-    let changed = Hello {
+    let changed = NodeStatus {
         message: "the disk is full".to_string(),
         ..hello()
     };

@@ -8,8 +8,8 @@ use tonic::transport::Channel;
 
 use super::*;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
-use crate::rpc::wire::service::dispatcher_client::DispatcherClient;
-use crate::rpc::wire::{NodeToManager, NodeWord, Nothing, Report};
+use crate::rpc::wire::dispatcher_client::DispatcherClient;
+use crate::rpc::wire::{AgentMessage, NodeToManager, Report};
 use crate::server::METHODS;
 
 async fn join_worker(manager: &Node) -> Identity {
@@ -38,7 +38,7 @@ async fn every_method_of_a_worker_refuses_a_large_message() {
         let mut client = tonic::client::Grpc::new(connect(&worker, &manager));
         client.ready().await.unwrap();
         let request = tonic::Request::new(vec![0; policy.max_message]);
-        let codec = tonic_prost::ProstCodec::<Vec<u8>, Nothing>::default();
+        let codec = tonic_prost::ProstCodec::<Vec<u8>, ()>::default();
         let response = client.unary(request, PathAndQuery::from_static(path), codec);
         let status = response.await.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{path}: {status}");
@@ -56,8 +56,8 @@ async fn a_report_of_empty_elements_is_not_decoded() {
     let manager = first().await;
     let worker = join_worker(&manager).await;
     let reports = vec![TaskReport::default(); 10_000];
-    let word = Some(NodeWord::Report(Report { reports }));
-    let messages = tokio_stream::once(NodeToManager { word }).chain(tokio_stream::pending());
+    let word = Some(AgentMessage::Report(Report { reports }));
+    let messages = tokio_stream::once(NodeToManager { message: word }).chain(tokio_stream::pending());
     let mut client = DispatcherClient::new(connect(&worker, &manager));
     let status = client.session(messages).await.unwrap_err();
     assert!(status.message().contains("more than 1024 tasks"), "{status}");

@@ -140,7 +140,7 @@ async fn a_node_that_asks_again_is_the_same_node() {
     };
     let root = &node.running.identity.root_pem;
     let ask = || issue_at(&node, root, request.clone());
-    let node_id = |reply: crate::rpc::wire::IssueReply| {
+    let node_id = |reply: crate::rpc::wire::IssueResponse| {
         let identity = Identity::from_pem(reply.cert_pem, String::new(), root.clone());
         identity.unwrap().node_id
     };
@@ -158,7 +158,7 @@ async fn issue_at(
     node: &Node,
     root_pem: &str,
     request: IssueRequest,
-) -> Result<crate::rpc::wire::IssueReply, JoinError> {
+) -> Result<crate::rpc::wire::IssueResponse, JoinError> {
     issue(&node.listen.to_string(), root_pem, request, &Clock::default()).await
 }
 

@@ -5,7 +5,7 @@ use skep_orchestrator::root;
 use super::*;
 use crate::ca::UnlockKey;
 use crate::rpc::client::NodeClient;
-use crate::rpc::wire::{AppendRequest, PulseRequest, VoteRequest};
+use crate::rpc::wire::{AppendRequest, HeartbeatRequest, VoteRequest};
 
 fn voters(node: &Node) -> Vec<u64> {
     node.running.group().membership().voter_ids().collect()
@@ -262,7 +262,7 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
         membership.get_node(&two.running.raft_id).unwrap(),
     );
     let mut client = one.running.group().peers().raft(member).unwrap();
-    let vote = crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into();
+    let vote = Some(crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into());
     for (to, is_answered) in [(own, true), (0, false), (own + 1, false)] {
         let append = AppendRequest {
             vote,
@@ -270,12 +270,12 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
             ..Default::default()
         };
         assert_eq!(client.append(append).await.is_ok(), is_answered);
-        let pulse = PulseRequest {
+        let pulse = HeartbeatRequest {
             leader: one.running.raft_id,
             to,
             ..Default::default()
         };
-        assert_eq!(client.pulse(pulse).await.is_ok(), is_answered);
+        assert_eq!(client.heartbeat(pulse).await.is_ok(), is_answered);
         let ballot = VoteRequest {
             vote,
             to,

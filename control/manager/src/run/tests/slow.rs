@@ -6,8 +6,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
-use crate::rpc::wire::Nothing;
-use crate::rpc::wire::service::dispatcher_client::DispatcherClient;
+use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
 /// Carries one connection to `to`. Stands still for each duration that `stalls` brings.
 async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver<Duration>) {
@@ -45,7 +44,7 @@ async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
     }
     let dialer = Dialer::new(Trust::Member(credentials(&identity, Vec::new())), Arc::default());
     let mut client = DispatcherClient::new(dialer.channel(&one.listen.to_string(), ANY_MANAGER).unwrap());
-    let answer = client.leader(Nothing {}).await.unwrap().into_inner();
+    let answer = client.get_leader(()).await.unwrap().into_inner();
     assert_eq!(answer.leader, one.listen.to_string());
     stop_all([one]).await;
 }

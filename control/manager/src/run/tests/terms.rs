@@ -9,8 +9,8 @@ use crate::leader::dispatcher::{Dispatcher, News, Opened};
 use crate::leader::joins::Joining;
 use crate::leader::members::MemberError;
 use crate::leader::reports;
-use crate::rpc::hello::Reach;
-use crate::rpc::wire::{Beat, ManagerWord, NodeWord, Report};
+use crate::rpc::wire::Reachability;
+use crate::rpc::wire::{AgentMessage, ManagerMessage, NodeHeartbeat, Report};
 
 /// A node's session with one manager.
 struct Session<'a> {
@@ -20,14 +20,15 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn say(&self, word: NodeWord) {
+    async fn say(&self, word: AgentMessage) {
         let dispatcher = self.manager.dispatcher();
         dispatcher.hear(self.node_id, self.opened.id, word).await;
     }
 
     async fn greet(&self, message: &str) {
         let message = message.to_string();
-        self.say(NodeWord::Hello(Hello { message, ..hello() })).await;
+        self.say(AgentMessage::Status(NodeStatus { message, ..hello() }))
+            .await;
     }
 
     /// Greets, and waits until the swarm's state holds the greeting.
@@ -130,7 +131,7 @@ async fn sessions_and_planning_move_with_the_lead() {
     two.take_lead_from(&one).await;
     old.ends().await;
     let last = std::iter::from_fn(|| old.opened.words.try_recv().ok()).last();
-    assert!(matches!(last, Some(ManagerWord::Redirect(_))));
+    assert!(matches!(last, Some(ManagerMessage::Redirect(_))));
     assert!(one.session(&worker).is_none());
     two.session(&worker).unwrap().record("with the next leader").await;
     two.create(service_spec(1)).await;
@@ -154,9 +155,10 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
         ]
     };
     let old = one.session(&worker).unwrap();
-    let (now, reach) = (Clock::default().now(), Some(Reach::default()));
-    old.say(NodeWord::Heartbeat(Beat { now })).await;
-    old.say(NodeWord::Hello(Hello { reach, ..hello() })).await;
+    let (now, reach) = (Clock::default().now(), Some(Reachability::default()));
+    old.say(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
+    old.say(AgentMessage::Status(NodeStatus { reach, ..hello() }))
+        .await;
     assert_eq!(knows(), [true; 5]);
     two.take_lead_from(&one).await;
     one.take_lead_from(&two).await;
@@ -164,7 +166,7 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
 
     // The stream of the old session speaks and ends only after the node has opened a new session.
     let new = one.session(&worker).unwrap();
-    old.say(NodeWord::Heartbeat(Beat { now })).await;
+    old.say(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
     dispatcher.close(&worker, old.opened.id);
     assert!(dispatcher.clocks().is_empty() && !new.opened.ended.is_cancelled());
     new.record("in the new term").await;
@@ -228,7 +230,7 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
     let (sender, news) = mpsc::channel(8);
     for message in ["b", "c", "a"] {
         let message = message.to_string();
-        let report = Hello { message, ..hello() }.report(&worker);
+        let report = NodeStatus { message, ..hello() }.report(&worker);
         assert!(sender.try_send(News::Node(Box::new(report))).is_ok());
     }
     drop(sender);
@@ -280,7 +282,7 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
     one.create(spec).await;
     let task_id = one.task_on(&worker, "").await;
     let reports = failed(&task_id);
-    session.say(NodeWord::Report(Report { reports })).await;
+    session.say(AgentMessage::Report(Report { reports })).await;
     one.task_on(&worker, &task_id).await;
     stop_all([one]).await;
 }
