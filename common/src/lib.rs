@@ -13,6 +13,7 @@ pub mod checked_file;
 pub mod disk;
 mod file;
 pub mod http;
+pub mod json_lines;
 pub mod limiter;
 pub mod publish;
 mod tree;

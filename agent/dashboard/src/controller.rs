@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use skep_api::ApiError;
 use skep_host::causes::chain;
 use skep_manager::{Clock, Manager};
-use skep_orchestrator::duration;
+use skep_model::duration;
 use skep_orchestrator::finding::Finding;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::ui::{Settings, settings};

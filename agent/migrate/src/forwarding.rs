@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use skep_common::json_lines;
 use skep_host::config::File;
 use skep_host::options::{DEFAULT_SOCKET, DEFAULT_STATE_DIR};
 use skep_network::core::forwarding::host::HostTable;
 use skep_network::core::forwarding::table::Passing;
 use skep_network::io::forwarding_file::PassingFile;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -93,12 +93,9 @@ pub fn state_dir() -> anyhow::Result<PathBuf> {
 async fn ask(host: Option<&HostTable>) -> anyhow::Result<Reply> {
     let path = socket(&File::read()?.socket().unwrap_or_else(|| DEFAULT_SOCKET.into()));
     let call = async {
-        let mut stream = BufReader::new(UnixStream::connect(&path).await?);
-        let request = serde_json::to_string(&host)? + "\n";
-        stream.write_all(request.as_bytes()).await?;
-        let mut line = String::new();
-        stream.read_line(&mut line).await?;
-        anyhow::Ok(serde_json::from_str::<Reply>(&line)?)
+        let mut stream = UnixStream::connect(&path).await?;
+        json_lines::write(&mut stream, &host).await?;
+        anyhow::Ok(json_lines::Reader::new(stream).read::<Reply>().await?)
     };
     let reply = timeout(PATIENCE, call)
         .await

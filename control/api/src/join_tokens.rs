@@ -9,9 +9,9 @@ use serde_json::json;
 use skep_manager::Clock;
 use skep_manager::invitation::token_digest;
 use skep_manager::token;
+use skep_model::duration;
 use skep_model::id::object_id;
 use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp, Word};
-use skep_orchestrator::duration;
 
 use crate::Api;
 use crate::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};

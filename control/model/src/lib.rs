@@ -12,6 +12,7 @@ pub mod command;
 pub mod container;
 pub mod cron;
 pub mod desired;
+pub mod duration;
 pub mod flow;
 pub mod id;
 pub mod import;

@@ -8,13 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use hyper::Method;
-use jiff::SignedDuration;
 use serde_json::{Value, json};
 use skep_acme::core::names::stored_as;
 use skep_client::json::{list, text};
 use skep_client::output::{Format, Output};
 use skep_client::{ask, get, request, tell};
 use skep_host::say;
+use skep_model::duration;
 use skep_monitoring::alerts::core::shown::{Row, Shown};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK, Webhook, host};
 
@@ -42,8 +42,7 @@ pub enum AlertCommand {
 }
 
 fn seconds(text: &str) -> Result<i64, String> {
-    let duration = text.parse::<SignedDuration>().ok();
-    let seconds = duration.map(|duration| duration.as_secs());
+    let seconds = duration::parse(text).map(|nanos| nanos / 1_000_000_000);
     let seconds = seconds.filter(|seconds| (1..=24 * 3600).contains(seconds));
     seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 5m".to_string())
 }

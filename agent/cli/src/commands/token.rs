@@ -32,7 +32,7 @@ pub struct Limits {
     /// How many nodes may join with it [default: any number]
     #[arg(long, value_name = "NUMBER")]
     uses: Option<u32>,
-    /// Time until it expires, such as 90m or 24h [default: never]
+    /// Time until it expires, such as 90m or 7d [default: never]
     #[arg(long, value_name = "DURATION")]
     expires: Option<String>,
 }

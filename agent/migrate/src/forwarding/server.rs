@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use skep_common::chain;
+use skep_common::{chain, json_lines};
 use skep_network::Driver;
 use skep_network::core::forwarding::host::HostTable;
 use skep_network::io::forwarding_file::PassingFile;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -80,16 +79,14 @@ impl Server {
         kernel.follow_targets().await.and(repaired)
     }
 
-    async fn answer(&mut self, stream: UnixStream) -> anyhow::Result<()> {
-        let (mut stream, mut line) = (BufReader::new(stream), String::new());
-        timeout(REQUEST, stream.read_line(&mut line)).await??;
-        let changed = match serde_json::from_str(&line) {
+    async fn answer(&mut self, mut stream: UnixStream) -> anyhow::Result<()> {
+        let line = timeout(REQUEST, json_lines::Reader::new(&mut stream).read_line()).await??;
+        let changed = match json_lines::parse(&line) {
             Ok(host) => self.change(host).await,
             Err(error) => Err(error).context("read the table of passed ports"),
         };
         let reply: Reply = changed.map_err(|error| format!("{error:#}"));
-        let line = serde_json::to_string(&reply)? + "\n";
-        Ok(stream.write_all(line.as_bytes()).await?)
+        Ok(json_lines::write(&mut stream, &reply).await?)
     }
 
     /// A table that is stored, but could not be applied, is tried again in the next rounds.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use skep_common::json_lines;
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::protocol::{self, Response};
+use super::protocol::Response;
 use crate::error::Error;
 use crate::options::Options;
 
@@ -26,14 +26,14 @@ const RESERVED_MEMORY: u64 = 2 << 30;
 
 /// Receives requests and sends responses.
 pub struct Channel {
-    requests: mpsc::Receiver<String>,
+    requests: mpsc::Receiver<Vec<u8>>,
     responses: OwnedWriteHalf,
 }
 
 impl Channel {
     /// Waits for the next request. This method is cancel safe.
     pub async fn request<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
-        protocol::parse(&self.requests.recv().await.ok_or(Error::Cancelled)?)
+        json_lines::parse(&self.requests.recv().await.ok_or(Error::Cancelled)?).map_err(Error::worker)
     }
 
     pub async fn respond(&mut self, value: impl Serialize) -> Result<(), Error> {
@@ -72,7 +72,7 @@ impl Channel {
     }
 
     async fn send(&mut self, response: Result<impl Serialize, Error>) -> Result<(), Error> {
-        protocol::write(&mut self.responses, &response)
+        json_lines::write(&mut self.responses, &response)
             .await
             .map_err(Error::worker)
     }
@@ -99,8 +99,8 @@ async fn serve_on(socket: UnixStream, handler: impl AsyncFnOnce(&mut Channel) ->
     let (queue, requests) = mpsc::channel(1);
     let mut channel = Channel { requests, responses };
     let read = async {
-        let mut lines = BufReader::new(reader).lines();
-        while let Ok(Some(line)) = lines.next_line().await
+        let mut lines = json_lines::Reader::new(reader);
+        while let Ok(line) = lines.read_line().await
             && queue.try_send(line).is_ok()
         {}
     };
@@ -154,10 +154,8 @@ mod tests {
             channel.with_progress(&mut progress, work).await
         });
         let parent = async {
-            let mut lines = BufReader::new(parent).lines();
-            let mut next = async || -> Result<Response<(), u8>, Error> {
-                protocol::parse(&lines.next_line().await.unwrap().unwrap()).unwrap()
-            };
+            let mut lines = json_lines::Reader::new(parent);
+            let mut next = async || -> Result<Response<(), u8>, Error> { lines.read().await.unwrap() };
             assert!(matches!(next().await, Ok(Response::Progress(7))));
             assert!(
                 next()

@@ -1,19 +1,20 @@
 //! Starts a worker, and exchanges messages with it.
 
 use std::io;
+use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skep_common::chain;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
+use skep_common::{chain, json_lines};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use super::protocol::{self, Response};
+use super::protocol::Response;
 use crate::error::Error;
 
 const BUFFER_SIZE: usize = 128 << 10;
@@ -22,7 +23,7 @@ const BUFFER_SIZE: usize = 128 << 10;
 pub struct Process {
     child: Child,
     requests: OwnedWriteHalf,
-    responses: Lines<BufReader<OwnedReadHalf>>,
+    responses: json_lines::Reader<OwnedReadHalf>,
     _relays: JoinSet<()>,
 }
 
@@ -49,7 +50,7 @@ impl Process {
         Ok(Self {
             child,
             requests,
-            responses: BufReader::new(responses).lines(),
+            responses: json_lines::Reader::new(responses),
             _relays: relays,
         })
     }
@@ -71,7 +72,7 @@ impl Process {
 
     /// Succeeds if the worker has exited, because [`Self::receive`] then returns the cause.
     pub async fn send(&mut self, request: impl Serialize) -> Result<(), Error> {
-        match protocol::write(&mut self.requests, &request).await {
+        match json_lines::write(&mut self.requests, &request).await {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::worker(error)),
             _ => Ok(()),
         }
@@ -81,9 +82,11 @@ impl Process {
     pub async fn receive<T: DeserializeOwned, P: DeserializeOwned>(
         &mut self,
     ) -> Result<Response<T, P>, Error> {
-        match self.responses.next_line().await {
-            Ok(Some(line)) => protocol::parse(&line)?,
-            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(Error::worker(error)),
+        match self.responses.read().await {
+            Ok(response) => response,
+            Err(error) if !matches!(error.kind(), ConnectionReset | UnexpectedEof) => {
+                Err(Error::worker(error))
+            }
             _ => Err(Error::worker(self.child.wait().await.map_err(Error::worker)?)),
         }
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_common::chain;
+use skep_model::duration;
 use skep_model::{Change, GWBRIDGE, RemoveNetwork, Timestamp};
-use skep_orchestrator::duration;
 
 use super::overlays::{twins, used_networks};
 use crate::Api;
@@ -70,7 +70,7 @@ fn until(filters: &Filters) -> Result<Timestamp, ApiError> {
         [text] => text,
         _ => return Err(bad_request("more than one until filter specified")),
     };
-    let ago = duration::parse(text).map(|age| now().saturating_sub(age));
+    let ago = duration::parse_go(text).map(|age| now().saturating_sub(age));
     ago.or_else(|| seconds(text))
         .ok_or_else(|| bad_request(format!("failed to parse value as time or duration: {text:?}")))
 }

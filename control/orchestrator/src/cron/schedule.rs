@@ -10,9 +10,8 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::ZonedDateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
+use skep_model::duration;
 use skep_model::*;
-
-use crate::duration;
 
 /// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar repeats itself.
 const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;

@@ -152,7 +152,7 @@ fn what_is_wrong_with_labels_is_said() {
         ("61 * * * *", "skep.cron.schedule=61 * * * *"),
         ("* * *", "must have 5 or 6 fields"),
         ("0 0 31 2 *", "there is no such day"),
-        ("@every 1d", "such as 1h30m"),
+        ("@every 1w", "such as 1h30m"),
         ("@every 0.5s", "the shortest time"),
         ("@reboot", "@reboot"),
         ("CRON_TZ=Mars/Base 0 0 * * *", "Mars/Base"),

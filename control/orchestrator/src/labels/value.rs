@@ -3,10 +3,11 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
+use skep_model::duration;
 use skep_model::{Nanos, ip_of};
 
+use crate::constraint;
 use crate::cron::schedule::{Schedule, find_zone};
-use crate::{constraint, duration};
 
 /// The max number of networks in one label.
 const MAX_NETWORKS: usize = 1024;

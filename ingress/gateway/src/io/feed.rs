@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::chain;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use skep_common::{chain, json_lines};
+use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -155,7 +155,7 @@ async fn report(
 }
 
 async fn say(writer: &Mutex<OwnedWriteHalf>, word: &Word) -> Result<(), Error> {
-    let mut line = serde_json::to_vec(word)?;
-    line.push(b'\n');
-    writer.lock().await.write_all(&line).await.map_err(Error::Ended)
+    json_lines::write(&mut *writer.lock().await, word)
+        .await
+        .map_err(Error::Ended)
 }

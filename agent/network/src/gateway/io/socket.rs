@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::{FileError, next_connection, or_empty};
+use skep_common::{FileError, json_lines, next_connection, or_empty};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_failover::io::clock::monotonic;
 use skep_gateway::feed::{Feed, Word};
 use skep_host::causes::chain;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -98,8 +98,7 @@ fn listen(path: &PathBuf) -> io::Result<UnixListener> {
 async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, tally: watch::Sender<Tally>) {
     let (reader, writer) = stream.into_split();
     let mut client = Client {
-        reader: BufReader::new(reader),
-        line: Vec::new(),
+        reader: json_lines::Reader::with_max_len(reader, LONGEST),
         writer,
         tally,
     };
@@ -128,9 +127,7 @@ async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, 
 }
 
 struct Client {
-    reader: BufReader<OwnedReadHalf>,
-    /// The beginning of the next line.
-    line: Vec<u8>,
+    reader: json_lines::Reader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
     tally: watch::Sender<Tally>,
 }
@@ -148,15 +145,7 @@ impl Client {
 
     /// The next word, whose counters are noted here. Nothing is lost if the caller stops waiting.
     async fn hear(&mut self) -> io::Result<Word> {
-        let room = LONGEST.saturating_sub(self.line.len());
-        let mut reader = (&mut self.reader).take(room as u64);
-        reader.read_until(b'\n', &mut self.line).await?;
-        // Its last line is cut off if the process has gone.
-        if self.line.pop() != Some(b'\n') {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let mut word: Word = serde_json::from_slice(&self.line)?;
-        self.line.clear();
+        let mut word: Word = self.reader.read().await?;
         if !word.counted.is_empty() {
             let counted = std::mem::take(&mut word.counted);
             let now = monotonic()?;

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
+use skep_model::duration::parse_go;
+
 /// The values of labels. The key is the part of the label after the user's name, in lower case: `basicauth.users`.
 pub type Fields = BTreeMap<String, String>;
 
@@ -146,35 +148,11 @@ pub fn list(text: &str) -> Vec<&str> {
 
 /// Reads a number of seconds such as `90`, or a Go duration such as `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
-    let error = || format!("`{text}` is no duration such as 30s or 1m30s");
     if let Ok(seconds) = text.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    if text.is_empty() {
-        return Err(error());
-    }
-    let mut seconds = 0.0;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|character: char| !character.is_ascii_digit() && character != '.')
-            .ok_or_else(error)?;
-        let unit = rest[digits..]
-            .find(|character: char| character.is_ascii_digit())
-            .map_or(rest.len(), |length| digits + length);
-        let factor = match &rest[digits..unit] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(error()),
-        };
-        seconds += rest[..digits].parse::<f64>().map_err(|_| error())? * factor;
-        rest = &rest[unit..];
-    }
-    Duration::try_from_secs_f64(seconds).map_err(|_| error())
+    let nanos = parse_go(text).ok_or_else(|| format!("`{text}` is no duration such as 30s or 1m30s"))?;
+    Ok(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,81 @@
+//! Parses durations in Go's format, such as `1m30s`, for labels, commands and filters.
+
+use crate::Nanos;
+
+/// The units of Go's `time.ParseDuration`, in nanoseconds.
+const GO_UNITS: &[(&str, f64)] = &[
+    ("ns", 1.0),
+    ("us", 1e3),
+    ("µs", 1e3),
+    ("μs", 1e3),
+    ("ms", 1e6),
+    ("s", 1e9),
+    ("m", 60e9),
+    ("h", 3600e9),
+];
+/// Skep's commands and labels also accept these units. A day has 24 hours.
+const EXTRA_UNITS: &[(&str, f64)] = &[("min", 60e9), ("d", 86_400e9)];
+
+/// Returns `None` if the text is not a duration or is negative.
+pub fn parse(text: &str) -> Option<Nanos> {
+    parse_with(text, EXTRA_UNITS)
+}
+
+/// Like [`parse`], but only with Go's units, for values that Docker or Traefik define.
+pub fn parse_go(text: &str) -> Option<Nanos> {
+    parse_with(text, &[])
+}
+
+fn parse_with(text: &str, extra_units: &[(&str, f64)]) -> Option<Nanos> {
+    if text == "0" {
+        return Some(0);
+    }
+    let mut total = 0.0;
+    let mut rest = text;
+    while !rest.is_empty() {
+        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, tail) = rest.split_at(end);
+        let word = tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(word);
+        let (_, nanos) = GO_UNITS
+            .iter()
+            .chain(extra_units)
+            .find(|(name, _)| *name == unit)?;
+        total += number.parse::<f64>().ok()? * nanos;
+        rest = tail;
+    }
+    let fits = !text.is_empty() && total < Nanos::MAX as f64;
+    fits.then_some(total as Nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_of_go() {
+        let good = [
+            ("0", 0),
+            ("30s", 30_000_000_000),
+            ("1m30s", 90_000_000_000),
+            ("1.5h", 5_400_000_000_000),
+            ("250ms", 250_000_000),
+            ("10us", 10_000),
+            ("7ns", 7),
+        ];
+        for (text, nanos) in good {
+            assert_eq!(parse(text), Some(nanos), "{text}");
+            assert_eq!(parse_go(text), Some(nanos), "{text}");
+        }
+        for bad in ["", "5", "s", "-1s", "1d", "1m 2s", "1..5s", "999999999h"] {
+            assert_eq!(parse_go(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn skep_also_accepts_days() {
+        assert_eq!(parse("7d"), parse_go("168h"));
+        assert_eq!(parse("1.5d30min"), Some(131_400_000_000_000));
+        assert_eq!(parse("1w"), None);
+    }
+}
