@@ -23,6 +23,7 @@ pub mod ingress;
 pub mod licences;
 pub mod manuals;
 pub mod metrics;
+mod objects;
 pub mod ps;
 pub mod restore;
 mod show;
@@ -231,16 +232,26 @@ pub enum NetCommand {
     Rekey,
 }
 
-/// Runs a command that asks the agent.
+/// Runs `skep net`.
 ///
 /// # Errors
-/// When the agent cannot be reached or does not know the page.
-pub async fn query(page: &str, format: Format) -> anyhow::Result<()> {
-    let answer = skep_client::ask(page).await?;
-    let table = match page {
-        "net/drops" => show::drops,
-        "net/flows" => show::flows,
-        _ => show::tunnel,
-    };
-    format.print(&answer, table)
+/// The agent cannot be reached, or rejects the request.
+pub async fn net(command: NetCommand) -> anyhow::Result<()> {
+    match command {
+        NetCommand::Drops(Output { output }) => {
+            output.print(&skep_client::get("/skep/net/drops").await?, show::drops)
+        }
+        NetCommand::Flows(Output { output }) => {
+            output.print(&skep_client::get("/skep/net/flows").await?, show::flows)
+        }
+        NetCommand::Tunnel(Output { output }) => {
+            output.print(&skep_client::get("/skep/net/tunnel").await?, show::tunnel)
+        }
+        NetCommand::Rekey => swarm::rekey().await,
+    }
+}
+
+#[cfg(test)]
+fn from_json<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).unwrap()
 }

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
-    Command, DockerSocketCommand, NetCommand, alert, backup, config, cron, dns, explain, flows, forward,
-    ingress, licences, manuals, metrics, parse, ps, query, restore, stack, stats, status, swarm, test, ui,
-    upgrade, volume,
+    Command, DockerSocketCommand, alert, backup, config, cron, dns, explain, flows, forward, ingress,
+    licences, manuals, metrics, net, parse, ps, restore, stack, stats, status, swarm, test, ui, upgrade,
+    volume,
 };
 use skep_docker::socket::switch;
 use skep_host::io::memory::{forbid_dumps, keep_little};
@@ -80,18 +80,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             skep_ebpf_loader::check_programs()?;
             manuals::run(&share)
         }
-        Command::Net {
-            command: NetCommand::Drops(output),
-        } => runtime.block_on(query("net/drops", output.output)),
-        Command::Net {
-            command: NetCommand::Flows(output),
-        } => runtime.block_on(query("net/flows", output.output)),
-        Command::Net {
-            command: NetCommand::Tunnel(output),
-        } => runtime.block_on(query("net/tunnel", output.output)),
-        Command::Net {
-            command: NetCommand::Rekey,
-        } => runtime.block_on(swarm::rekey()),
+        Command::Net { command } => runtime.block_on(net(command)),
         Command::Test { command } => runtime.block_on(test::run(command)),
         Command::Swarm { command } => runtime.block_on(swarm::run(command)),
         Command::Backup(options) => runtime.block_on(backup::run(options)),

@@ -1,5 +1,6 @@
-//! Sends the requests of `skep` commands to the agent. Takes the socket from `DOCKER_HOST`, or else from the configuration file. Sets
-//! the timeout. Contains the error messages for when the agent is down, does not answer or refuses a request.
+//! The client for the agent's socket, which serves both the Docker API and Skep's own endpoints (`/skep/...`).
+//! The socket's path comes from `DOCKER_HOST`, or else from the configuration file. If the agent rejects a
+//! request, the error contains the agent's message.
 
 pub mod json;
 pub mod output;
@@ -18,7 +19,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use skep_common::http::speak;
 use skep_host::config::File;
 use skep_host::options::DEFAULT_SOCKET;
@@ -28,56 +29,38 @@ use tokio::time::timeout;
 const DEADLINE: Duration = Duration::from_secs(15);
 const SLOW_DEADLINE: Duration = Duration::from_secs(600);
 
-/// Reads a page.
-pub async fn ask(page: &str) -> anyhow::Result<Value> {
-    tell(Method::GET, page, None).await
-}
-
-/// Asks for a change, or reads a page. What the agent refuses is an error in its words.
-pub async fn tell(method: Method, page: &str, body: Option<&Value>) -> anyhow::Result<Value> {
-    let answer = request(method, &format!("/skep/{page}"), body).await?;
-    if answer.is_empty() {
-        return Ok(Value::Null);
-    }
-    serde_json::from_slice(&answer).context("read the agent's answer")
-}
-
-/// Reads the JSON at any path of the API.
 pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    let answer = request(Method::GET, path, None).await?;
-    serde_json::from_slice(&answer).context("read the agent's answer")
+    decode(&get_bytes(path).await?)
 }
 
-/// Like [`ask`], but fails if the page holds an error.
-pub async fn ask_or_fail(page: &str) -> anyhow::Result<Value> {
-    let answer = ask(page).await?;
-    match answer["error"].as_str() {
-        Some(error) => bail!("{error}"),
-        None => Ok(answer),
-    }
+pub async fn get_bytes(path: &str) -> anyhow::Result<Bytes> {
+    call(to(Method::GET, path, Bytes::new())?, DEADLINE).await
 }
 
-/// Any request of the Docker API, or of Skep's own. What the agent refuses is an error in its words.
-pub async fn request(method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
-    let socket = agent()?;
-    let answer = timeout(DEADLINE, call(&socket, method, path, body)).await;
-    answer.with_context(|| silent(&socket))?
+pub async fn post<T: DeserializeOwned>(path: &str, body: &impl Serialize) -> anyhow::Result<T> {
+    let body = serde_json::to_vec(body)?;
+    decode(&call(to(Method::POST, path, body.into())?, DEADLINE).await?)
 }
 
-/// Posts any bytes, for work that grows with the swarm's state. What the agent refuses is an error in its words.
-pub async fn post_slowly(page: &str, body: Bytes) -> anyhow::Result<Bytes> {
-    post_path_slowly(&format!("/skep/{page}"), body).await
+/// Sends a POST request without a body.
+pub async fn post_empty<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
+    decode(&call(to(Method::POST, path, Bytes::new())?, DEADLINE).await?)
 }
 
-/// Sends a POST request to any path of the Docker API, and waits as long as [`post_slowly`] does.
-pub async fn post_path_slowly(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
-    let socket = agent()?;
+/// Posts raw bytes with a long timeout, for work that grows with the swarm's state.
+pub async fn post_slowly(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
     let request = Request::post(path).header("Host", "skep");
-    let request = request.body(Full::new(body))?;
-    let call = async { read(&socket, path, send(&socket, request).await?).await };
-    timeout(SLOW_DEADLINE, call)
-        .await
-        .with_context(|| silent(&socket))?
+    call(request.body(Full::new(body))?, SLOW_DEADLINE).await
+}
+
+pub async fn delete<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
+    decode(&call(to(Method::DELETE, path, Bytes::new())?, DEADLINE).await?)
+}
+
+/// Decodes a JSON response. An empty body counts as `null`.
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
+    let body = if body.is_empty() { b"null" } else { body };
+    serde_json::from_slice(body).context("read the agent's answer")
 }
 
 /// Its socket.
@@ -136,7 +119,7 @@ impl Lines {
 /// Reads a page that does not end.
 pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     let socket = agent()?;
-    let asked = timeout(DEADLINE, send(&socket, to(Method::GET, path, None)?)).await;
+    let asked = timeout(DEADLINE, send(&socket, to(Method::GET, path, Bytes::new())?)).await;
     let response = asked.with_context(|| silent(&socket))??;
     match response.status() {
         status if status.is_success() => Ok(Lines {
@@ -151,9 +134,9 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
 }
 
 /// Asks for a connection to something in the swarm: what it leads to, in words, and the connection.
-pub async fn upgrade(page: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
-    let (socket, path) = (agent()?, format!("/skep/{page}"));
-    let request = Request::get(&path)
+pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
+    let socket = agent()?;
+    let request = Request::get(path)
         .header("Host", "skep")
         .header("Connection", "Upgrade")
         .header("Upgrade", "tcp")
@@ -161,7 +144,7 @@ pub async fn upgrade(page: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> 
     let asked = timeout(DEADLINE, send(&socket, request)).await;
     let response = asked.with_context(|| silent(&socket))??;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        read(&socket, &path, response).await?;
+        read(&socket, path, response).await?;
         bail!("{} answers without a connection", socket.display());
     }
     let task = response.headers().get("Skep-Task");
@@ -170,19 +153,20 @@ pub async fn upgrade(page: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> 
     Ok((task, TokioIo::new(hyper::upgrade::on(response).await?)))
 }
 
-fn to(method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Request<Full<Bytes>>> {
-    let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+fn to(method: Method, path: &str, body: Bytes) -> anyhow::Result<Request<Full<Bytes>>> {
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header("Host", "skep")
         .header("Content-Type", "application/json");
-    Ok(request.body(Full::new(Bytes::from(body)))?)
+    Ok(request.body(Full::new(body))?)
 }
 
-async fn call(socket: &Path, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
-    let response = send(socket, to(method, path, body)?).await?;
-    read(socket, path, response).await
+async fn call(request: Request<Full<Bytes>>, limit: Duration) -> anyhow::Result<Bytes> {
+    let socket = agent()?;
+    let path = request.uri().to_string();
+    let exchange = async { read(&socket, &path, send(&socket, request).await?).await };
+    timeout(limit, exchange).await.with_context(|| silent(&socket))?
 }
 
 async fn send(socket: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
@@ -222,10 +206,15 @@ async fn read(socket: &Path, path: &str, response: Response<Incoming>) -> anyhow
     }
 }
 
+#[derive(Deserialize)]
+struct ErrorResponse {
+    message: String,
+}
+
 /// Why the agent refused, without the prefix that scripts of the Docker API match. `None` where nobody knows the page.
 fn refusal(body: &[u8]) -> Option<String> {
-    let body: Value = serde_json::from_slice(body).ok()?;
-    let message = body["message"].as_str().filter(|m| *m != "page not found")?;
+    let body: ErrorResponse = serde_json::from_slice(body).ok()?;
+    let message = Some(body.message.as_str()).filter(|m| *m != "page not found")?;
     let bare = message.strip_prefix("rpc error: code = ");
     let bare = bare.and_then(|rest| rest.split_once(" desc = "));
     Some(bare.map_or(message, |(_, text)| text).to_string())

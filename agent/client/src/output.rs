@@ -17,8 +17,21 @@ pub enum Format {
 }
 
 impl Format {
-    /// Prints the answer as JSON, or as the text that `table` makes of the answer.
-    pub fn print<T: Serialize>(self, answer: T, table: impl FnOnce(T) -> String) -> anyhow::Result<()> {
+    /// Prints the response as JSON with sorted keys, or as the text that `table` makes of it.
+    pub fn print<T: Serialize>(self, response: T, table: impl FnOnce(T) -> String) -> anyhow::Result<()> {
+        match self {
+            Format::Json => say!("{:#}", serde_json::to_value(response)?),
+            Format::Table => say!("{}", table(response)),
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::print`], but keeps the keys in the order of the struct's fields.
+    pub fn print_unsorted<T: Serialize>(
+        self,
+        answer: T,
+        table: impl FnOnce(T) -> String,
+    ) -> anyhow::Result<()> {
         match self {
             Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
             Format::Table => say!("{}", table(answer)),

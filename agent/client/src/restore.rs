@@ -1,10 +1,9 @@
 //! Sends a backup to the agent, which restores a swarm from it.
 
-use anyhow::Context;
 use skep_model::restore::{AddressOptions, RestoreRequest};
 use skep_orchestrator::backup::BackupKey;
 
-use crate::post_slowly;
+use crate::{decode, post_slowly};
 
 #[derive(Debug, clap::Args)]
 pub struct Addresses {
@@ -36,10 +35,5 @@ pub async fn send(file: Vec<u8>, key: &BackupKey, addresses: AddressOptions) -> 
         addresses,
     };
     let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
-    manager_address(&post_slowly("restore", body.into()).await?)
-}
-
-/// Reads the `host:port` of a manager from a response.
-pub fn manager_address(answer: &[u8]) -> anyhow::Result<String> {
-    serde_json::from_slice(answer).context("read the agent's answer")
+    decode(&post_slowly("/skep/restore", body.into()).await?)
 }

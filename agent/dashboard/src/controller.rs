@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use skep_api::ApiError;
 use skep_host::causes::chain;
 use skep_manager::{Clock, Manager};
+use skep_model::api::finding::Finding;
+use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::duration;
-use skep_orchestrator::finding::Finding;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::ui::{Settings, settings};
 use tokio::sync::watch;
@@ -122,12 +122,12 @@ async fn page(
 }
 
 /// What `skep ui on` waits for.
-pub fn shown(state: &ClusterState, stand: &Stand) -> Value {
+pub fn shown(state: &ClusterState, stand: &Stand) -> UiStatus {
     let wanted = settings(state).ok().flatten().map(|settings| settings.listen);
-    json!({
-        "is_served": matches!(stand, Stand::On(address) if Some(*address) == wanted),
-        "problem": finding(stand).map(|finding| finding.line()),
-    })
+    UiStatus {
+        is_served: Some(matches!(stand, Stand::On(address) if Some(*address) == wanted)),
+        problem: finding(stand).map(|finding| finding.line()),
+    }
 }
 
 /// For `skep status` and `skep doctor`.
@@ -160,7 +160,7 @@ pub fn link(
     (own, name): (&str, Option<&str>),
     (time, can_change): (&str, bool),
     now: i64,
-) -> Result<Value, ApiError> {
+) -> Result<UiLink, ApiError> {
     let refused = |status, message: String| ApiError { status, message };
     let settings = settings(state).map_err(|reason| refused(503, reason))?;
     let settings = settings.ok_or_else(|| {
@@ -192,14 +192,14 @@ pub fn link(
         Some(name) => format!("{name}:{}", settings.listen.port()),
         None => host(settings.listen, own),
     };
-    Ok(json!({
-        "link": format!("https://{host}/#{token}"),
-        "until": grant.until,
-        "fingerprint": name.is_none().then_some(fingerprint),
-        "listen": settings.listen.to_string(),
-        "is_local": settings.listen.ip().is_loopback(),
-        "node": own,
-    }))
+    Ok(UiLink {
+        link: format!("https://{host}/#{token}"),
+        until: grant.until,
+        fingerprint: name.is_none().then_some(fingerprint),
+        listen: settings.listen.to_string(),
+        is_local: settings.listen.ip().is_loopback(),
+        node: own.to_string(),
+    })
 }
 
 /// Where browsers reach it. `own`: this node's address.

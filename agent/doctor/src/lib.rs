@@ -7,9 +7,8 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use serde_json::json;
-use skep_client::ask;
 use skep_client::output::Format;
 use skep_docker::engine::{Engine, EngineInfo};
 use skep_host::causes::chain;
@@ -17,9 +16,9 @@ use skep_host::core::address::DEFAULT_PORT;
 use skep_host::docker_socket;
 use skep_host::io::system;
 use skep_host::{say, say_error};
+use skep_model::api::finding::{Finding, Severity};
 use skep_network::core::fixed::VXLAN_PORT;
 use skep_network::io::links::Links;
-use skep_orchestrator::finding::{Finding, Severity};
 use tokio::time::timeout;
 
 pub mod core;
@@ -113,11 +112,8 @@ async fn known(is_before: bool) -> anyhow::Result<(Known, Vec<Finding>)> {
     if is_before {
         return Ok((Known::default(), Vec::new()));
     }
-    match ask("findings").await {
-        Ok(answer) => Ok((
-            serde_json::from_value(answer).context("read the agent's answer")?,
-            Vec::new(),
-        )),
+    match skep_client::get_bytes("/skep/findings").await {
+        Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
         Err(error) => {
             let text =
                 format!("the agent does not answer, so nothing looks after this node's tasks: {error:#}");

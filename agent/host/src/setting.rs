@@ -4,6 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The response to `GET /skep/config`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ConfigResponse {
+    pub settings: Vec<Setting>,
+}
+
 /// A value that the agent uses, or would use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {

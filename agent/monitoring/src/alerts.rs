@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::json;
 use skep_api::{ApiError, measured_by};
 use skep_host::causes::chain;
 use skep_manager::leading::leading;
 use skep_manager::{ControlError, Manager};
+use skep_model::api::alerts::AlertTest;
 use skep_model::{Change, PayloadKind, UpdatePayload};
 use skep_orchestrator::faults::{Disks, Facts, Fault, find};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -191,7 +192,7 @@ pub async fn list(manager: &Manager, now: i64) -> Result<Shown, ControlError> {
 ///
 /// # Errors
 /// If alerts are off, or the server did not take it.
-pub async fn send_test(manager: &Manager, node_id: &str) -> Result<Value, ApiError> {
+pub async fn send_test(manager: &Manager, node_id: &str) -> Result<AlertTest, ApiError> {
     let refused = |status, message| ApiError { status, message };
     let state = manager.state().borrow().clone();
     let off = || refused(409, "alerts are off: skep alert set URL".to_string());
@@ -200,7 +201,7 @@ pub async fn send_test(manager: &Manager, node_id: &str) -> Result<Value, ApiErr
     let node = state.nodes.get(node_id).map_or(node_id, |node| node_name(node));
     let server = host(&webhook.url).unwrap_or_default();
     match io::post(&webhook, &test(swarm, node)).await {
-        Ok(taken) => Ok(json!({"server": server, "answer": taken})),
+        Ok(answer) => Ok(AlertTest { server, answer }),
         Err(error) => Err(refused(502, format!("{server}: {}", chain(&error)))),
     }
 }

@@ -7,8 +7,8 @@ use skep_acme::core::stock::{Known, Stock, stock};
 use skep_acme::core::wanted::table;
 use skep_gateway::core::table::Table;
 use skep_manager::Manager;
+use skep_model::api::finding::Finding;
 use skep_orchestrator::faults::{Certificate, Facts, Fault, find};
-use skep_orchestrator::finding::Finding;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 

@@ -14,9 +14,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use skep_host::core::address::listen_for;
 use skep_model::MetricsItem;
+use skep_model::api::metrics::{MetricsConfig, MetricsStatus};
 use skep_model::desired::Desired;
 use skep_network::Driver;
 use tokio::net::TcpListener;
@@ -100,15 +100,12 @@ async fn serve(
 }
 
 /// What `skep metrics` shows.
-pub fn shown(context: &NodeContext, error: Option<String>) -> Value {
-    let desired = context.desired.borrow().clone();
-    let settings = settings(&desired);
-    let allowed = settings.iter().flat_map(|settings| &settings.allowed);
-    json!({
-        "listen": settings.as_ref().map(|settings| &settings.listen),
-        "allowed": allowed.map(|network| network.net().to_string()).collect::<Vec<_>>(),
-        "address": context.address,
-        "is_manager": context.manager().is_some(),
-        "error": error.unwrap_or_default(),
-    })
+pub fn shown(context: &NodeContext, error: Option<String>) -> MetricsStatus {
+    let settings = settings(&context.desired.borrow());
+    MetricsStatus {
+        config: settings.map(MetricsConfig::from).unwrap_or_default(),
+        address: context.address.clone(),
+        is_manager: context.manager().is_some(),
+        error: error.unwrap_or_default(),
+    }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use skep_failover::PathFault;
 use skep_host::causes::chain;
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};

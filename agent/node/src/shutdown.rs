@@ -10,9 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use hyper::Method;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use skep_client::tell;
+use serde::de::IgnoredAny;
 use skep_docker::engine::Engine;
 use skep_docker::socket::live_restore;
 use skep_docker::socket::switch::{SETTINGS, reload};
@@ -34,7 +33,7 @@ pub async fn run() -> anyhow::Result<()> {
     if !systemd::is_stopping().await? {
         return Ok(());
     }
-    match tell(Method::POST, "shutdown", None).await {
+    match skep_client::post_empty::<IgnoredAny>("/skep/shutdown").await {
         Ok(_) => tokio::time::sleep(NOTICE).await,
         Err(error) => say_error!("the other nodes are not told: {error:#}"),
     }

@@ -3,8 +3,7 @@
 //! changes.
 
 use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use skep_model::api::cron::{CronConfig, CronList, CronRun, CronService, RunStarted, StartRun};
 use skep_model::*;
 use skep_orchestrator::cron::schedule::find_zone;
 use skep_orchestrator::cron::{ADOPTS, Settings, TIMEZONE, asked, settings, swarm_labels};
@@ -28,14 +27,14 @@ pub async fn list(api: &Api) -> Answer {
         Some(one(&state, service, status, now))
     });
     let labels = swarm_labels(&state);
-    ok(&json!({
-        "reads_swarm_cronjob": labels.contains_key(ADOPTS),
-        "timezone": labels.get(TIMEZONE).map_or("UTC", String::as_str),
-        "services": services.collect::<Vec<_>>(),
-    }))
+    ok(&CronList {
+        reads_swarm_cronjob: labels.contains_key(ADOPTS),
+        timezone: labels.get(TIMEZONE).map_or("UTC", String::as_str).to_string(),
+        services: services.collect(),
+    })
 }
 
-fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timestamp) -> Value {
+fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timestamp) -> CronService {
     let swarm = swarm_labels(state);
     let labels = &service.spec.labels;
     let [schedule, zone] = asked(&swarm, labels).unwrap_or_default();
@@ -44,33 +43,32 @@ fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timest
         let next = settings.schedule.next(status.decided, now)?;
         Some(settings.schedule.text(next))
     });
-    json!({
-        "service": service.spec.name,
-        "schedule": schedule,
-        "timezone": if zone.is_empty() { "UTC" } else { zone },
-        "next": next,
-        "last": status.runs.last().map(|last| run(last, settings.as_ref().ok())),
-        "error": settings.as_ref().err(),
-    })
+    CronService {
+        service: service.spec.name.clone(),
+        schedule: schedule.to_string(),
+        timezone: if zone.is_empty() { "UTC" } else { zone }.to_string(),
+        next,
+        last: status.runs.last().map(|last| run(last, settings.as_ref().ok())),
+        error: settings.err(),
+    }
 }
 
 /// Times as people in the schedule's zone read them.
-fn run(run: &Run, settings: Option<&Settings>) -> Value {
+fn run(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
-        _ if at == 0 => Value::Null,
-        Some(settings) => json!(settings.schedule.text(at)),
-        None => json!(crate::core::shape::time(at)),
+        _ if at == 0 => None,
+        Some(settings) => Some(settings.schedule.text(at)),
+        None => Some(crate::core::shape::time(at)),
     };
-    let is_several = run.first_tick != 0 && run.first_tick != run.tick;
-    json!({
-        "time": time(run.tick),
-        "first": time(if is_several { run.first_tick } else { 0 }),
-        "by_hand": run.by_hand,
-        "state": run.state().word(),
-        "started": time(run.started_at),
-        "ended": time(run.ended_at),
-        "text": run.text,
-    })
+    CronRun {
+        time: time(run.tick),
+        first: time(run.first_tick).filter(|_| run.first_tick != run.tick),
+        by_hand: run.by_hand,
+        state: run.state().word().to_string(),
+        started: time(run.started_at),
+        ended: time(run.ended_at),
+        text: run.text.clone(),
+    }
 }
 
 /// `GET /skep/cron/SERVICE`: its runs, the newest first.
@@ -84,16 +82,9 @@ pub async fn history(api: &Api, reference: &str) -> Answer {
     ok(&runs.map(|one| run(one, settings.as_ref())).collect::<Vec<_>>())
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Start {
-    /// End a run that goes on.
-    replace: bool,
-}
-
 /// `POST /skep/cron/SERVICE/run`
 pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
-    let Start { replace } = read_own_json(body).await?;
+    let StartRun { replace } = read_own_json(body).await?;
     let manager = manager(api.daemon.membership())?;
     let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     if service.cron.is_none() {
@@ -114,21 +105,14 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
         ..RunService::default()
     };
     manager.propose(Change::RunService(run)).await?;
-    ok(&json!({"service": service.spec.name}))
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Switch {
-    /// Whether the labels of swarm-cronjob count.
-    reads_swarm_cronjob: bool,
-    /// For schedules that name none; absent: as it is.
-    timezone: Option<String>,
+    ok(&RunStarted {
+        service: service.spec.name.clone(),
+    })
 }
 
 /// `POST /skep/cron`. Answers as `GET`.
 pub async fn switch(api: &Api, body: Incoming) -> Answer {
-    let switch: Switch = read_own_json(body).await?;
+    let switch: CronConfig = read_own_json(body).await?;
     let adopts = switch.reads_swarm_cronjob.then(|| "on".to_string());
     let mut labels = vec![(ADOPTS, adopts)];
     if let Some(zone) = switch.timezone {

@@ -8,8 +8,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use skep_manager::Manager;
 use skep_manager::UnlockKey;
+use skep_model::api::ingress::IngressStatus;
+use skep_model::api::status::Status;
+use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Availability, ClusterSpec, Flow, Items, NetworkItem};
+use skep_model::{Availability, ClusterSpec, Flow, Items, Measure, NetworkItem};
+use skep_orchestrator::network::zones::Answering;
 use skep_orchestrator::sockets::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -163,6 +167,26 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows these options.
     fn check_route_label(&self, _key: &str) -> Result<(), String> {
         Ok(())
+    }
+    /// The health of this node, and on a manager that of the swarm.
+    async fn status(&self) -> Status {
+        Status::default()
+    }
+    /// The floating IPs, and the nodes that hold them.
+    fn ingress(&self) -> IngressStatus {
+        IngressStatus::default()
+    }
+    /// The resource usage of this node and its tasks.
+    async fn measure(&self) -> Option<Measure> {
+        None
+    }
+    /// Where this node serves the swarm's DNS zones. `None` if its network is not up.
+    async fn dns_status(&self) -> Option<Answering> {
+        None
+    }
+    /// Measures volumes and folders of this node. Commas separate the `names`.
+    async fn inventory(&self, _names: &str) -> Option<InventoryResponse> {
+        None
     }
     /// The body of `GET /skep/<path>`, which the `skep` command reads; `None` = no such page. Served at every API
     /// version and without one; nothing of it goes to the Engine.

@@ -6,9 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use skep_model::Node;
+use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
 use skep_orchestrator::network::zones::{Answering, LABEL, parse, rival, with, without, zones};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::timeout;
@@ -24,12 +23,6 @@ const PAGE: &str = "dns/answering";
 /// A node that takes longer has not answered.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Zone {
-    name: String,
-}
-
 pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
     match (method, rest) {
         ("GET", []) => list(api).await,
@@ -43,24 +36,28 @@ pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
 async fn list(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let zones = zones(&state);
-    let nodes: Vec<Value> = match zones.is_empty() {
+    let nodes = match zones.is_empty() {
         true => Vec::new(),
         false => ask_all(api, &state).await.into_iter().map(row).collect(),
     };
-    ok(&json!({"zones": zones, "nodes": nodes}))
+    ok(&ZoneList { zones, nodes })
 }
 
-fn row((node, answering): (&Node, Result<Answering, String>)) -> Value {
+fn row((node, answering): (&Node, Result<Answering, String>)) -> ZoneServer {
     let (addresses, problems) = match answering {
         Ok(answering) => (answering.addresses, answering.obstacles),
         Err(error) => (Vec::new(), vec![error]),
     };
-    json!({"node": node_name(node), "addresses": addresses, "problems": problems})
+    ZoneServer {
+        node: node_name(node).to_string(),
+        addresses,
+        problems,
+    }
 }
 
 /// `POST /skep/dns/zones`
 async fn add(api: &Api, body: Incoming) -> Answer {
-    let Zone { name } = read_own_json(body).await?;
+    let AddZone { name } = read_own_json(body).await?;
     let (_, state) = api.fresh_state().await?;
     let label = with(&zones(&state), &name).map_err(bad_request)?;
     if let Some(text) = rival(&state) {
@@ -82,7 +79,10 @@ async fn add(api: &Api, body: Incoming) -> Answer {
         return Err(fail(StatusCode::CONFLICT, text));
     }
     set_labels(api, vec![(LABEL, Some(label))]).await?;
-    ok(&json!({"zone": parse(&name).unwrap_or_default(), "not_asked": silent}))
+    ok(&ZoneAdded {
+        zone: parse(&name).unwrap_or_default(),
+        not_asked: silent,
+    })
 }
 
 /// `DELETE /skep/dns/zones/NAME`
@@ -90,7 +90,9 @@ async fn remove(api: &Api, name: &str) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let label = without(&zones(&state), name).map_err(|error| fail(StatusCode::NOT_FOUND, error))?;
     set_labels(api, vec![(LABEL, label)]).await?;
-    ok(&json!({"zone": parse(name).unwrap_or_default()}))
+    ok(&ZoneRemoved {
+        zone: parse(name).unwrap_or_default(),
+    })
 }
 
 /// All nodes that are not down, by name; the error is for users.
@@ -108,8 +110,8 @@ async fn ask_all<'a>(api: &Api, state: &'a ClusterState) -> Vec<(&'a Node, Resul
 
 async fn ask(api: &Api, node_id: &str) -> Result<Answering, String> {
     if api.manager_id() == node_id {
-        let own = api.daemon.page(PAGE).await.ok_or("its network is not up")?;
-        return serde_json::from_value(own).map_err(|error| error.to_string());
+        let own = api.daemon.dns_status().await;
+        return own.ok_or_else(|| "its network is not up".to_string());
     }
     let path = format!("/skep/{PAGE}");
     let response = visits::page(api, node_id, &path).await;

@@ -5,10 +5,14 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
-use serde::Deserialize;
-use serde_json::json;
+use skep_model::api::ingress::{
+    AddAddress, AddressAdded, AddressMoved, AllowLists, Ipv6Status, MoveAddress, ServiceAllowList,
+    ServiceIpv6, SetAllowList, SetIpv6,
+};
 use skep_model::id::object_id;
-use skep_model::{Change, CreateIngressAddress, MoveIngressAddress, RemoveIngressAddress};
+use skep_model::{
+    Change, CreateIngressAddress, IngressAddressSpec, MoveIngressAddress, RemoveIngressAddress,
+};
 use skep_orchestrator::network::ingress::bare_text;
 use skep_orchestrator::network::{allow, ingress_ipv6};
 use skep_orchestrator::state::{node_name, uses_ingress};
@@ -16,7 +20,7 @@ use skep_orchestrator::state::{node_name, uses_ingress};
 use crate::Api;
 use crate::answer::{Answer, bad_request, empty, json as json_answer, look_up, manager, ok, read_own_json};
 use crate::core::find;
-use crate::core::shape::ingress::{NewAddress, Target, addresses};
+use crate::core::shape::ingress::addresses;
 use crate::swarm::set_label;
 
 pub fn list(api: &Api) -> Answer {
@@ -26,18 +30,24 @@ pub fn list(api: &Api) -> Answer {
 }
 
 pub async fn create(api: &Api, body: Incoming) -> Answer {
-    let new: NewAddress = read_own_json(body).await?;
+    let AddAddress {
+        address,
+        interface,
+        constraints,
+    } = read_own_json(body).await?;
     let manager = manager(api.daemon.membership())?;
     let id = object_id(rand::random());
     let create = CreateIngressAddress {
         id: id.clone(),
-        spec: new.into(),
+        spec: IngressAddressSpec {
+            address,
+            interface,
+            constraints,
+        },
     };
     let applied = manager.propose(Change::CreateIngressAddress(create)).await?;
-    json_answer(
-        StatusCode::CREATED,
-        &json!({"id": id, "address": applied.address.map(|address| address.to_string())}),
-    )
+    let address = applied.address.map(|address| address.to_string());
+    json_answer(StatusCode::CREATED, &AddressAdded { id, address })
 }
 
 pub async fn remove(api: &Api, reference: &str) -> Answer {
@@ -50,7 +60,7 @@ pub async fn remove(api: &Api, reference: &str) -> Answer {
 }
 
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> Answer {
-    let target: Target = read_own_json(body).await?;
+    let target: MoveAddress = read_own_json(body).await?;
     let manager = manager(api.daemon.membership())?;
     let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
     let (_, node) = look_up(&manager, |state| find::node(state, &target.node)).await?;
@@ -59,24 +69,24 @@ pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> Answer {
         node_id: node.id.clone(),
     };
     manager.propose(Change::MoveIngressAddress(change)).await?;
-    ok(&json!({"address": bare_text(&address), "node": node_name(&node)}))
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AllowBody {
-    /// As in the label of a service.
-    allow: String,
+    ok(&AddressMoved {
+        address: bare_text(&address),
+        node: node_name(&node).to_string(),
+    })
 }
 
 /// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
 pub async fn allowed(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let default = allow::default(&state);
-    let services = allow::own(&state)
-        .into_iter()
-        .map(|own| json!({"service": own.service, "allow": words(&own.networks)}));
-    ok(&json!({"allow": words(&default), "services": services.collect::<Vec<_>>()}))
+    let services = allow::own(&state).into_iter().map(|own| ServiceAllowList {
+        service: own.service.to_string(),
+        allow: words(&own.networks),
+    });
+    ok(&AllowLists {
+        allow: words(&default),
+        services: services.collect(),
+    })
 }
 
 fn words(networks: &[IpNet]) -> Vec<String> {
@@ -88,17 +98,11 @@ fn words(networks: &[IpNet]) -> Vec<String> {
 
 /// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Answers as `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> Answer {
-    let body: AllowBody = read_own_json(body).await?;
+    let body: SetAllowList = read_own_json(body).await?;
     let networks = allow::parse(&body.allow).map_err(bad_request)?;
     let value = (!networks.is_empty()).then(|| words(&networks).join(","));
     set_label(api, allow::LABEL, value).await?;
     allowed(api).await
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Ipv6Body {
-    enabled: bool,
 }
 
 /// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing mesh.
@@ -110,15 +114,19 @@ pub async fn ipv6(api: &Api) -> Answer {
         .filter(|service| uses_ingress(&service.ports))
         .collect();
     services.sort_by_key(|service| &service.spec.name);
-    let services = services.into_iter().map(
-        |service| json!({"service": service.spec.name, "enabled": ingress_ipv6::is_enabled(&state, service)}),
-    );
-    ok(&json!({"enabled": ingress_ipv6::default(&state), "services": services.collect::<Vec<_>>()}))
+    let services = services.into_iter().map(|service| ServiceIpv6 {
+        service: service.spec.name.clone(),
+        enabled: ingress_ipv6::is_enabled(&state, service),
+    });
+    ok(&Ipv6Status {
+        enabled: ingress_ipv6::default(&state),
+        services: services.collect(),
+    })
 }
 
 /// `POST /skep/ingress/ipv6`: sets the swarm's default. Responds like `GET`.
 pub async fn set_ipv6(api: &Api, body: Incoming) -> Answer {
-    let body: Ipv6Body = read_own_json(body).await?;
+    let body: SetIpv6 = read_own_json(body).await?;
     set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;
     ipv6(api).await
 }

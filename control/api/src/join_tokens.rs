@@ -4,11 +4,10 @@
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::json;
 use skep_manager::Clock;
 use skep_manager::invitation::token_digest;
 use skep_manager::token;
+use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 use skep_model::duration;
 use skep_model::id::object_id;
 use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp, Word};
@@ -17,18 +16,6 @@ use crate::Api;
 use crate::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};
 use crate::core::shape::time;
 use crate::daemon::ApiError;
-
-/// Body of a create.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewToken {
-    /// `worker` or `manager`.
-    role: String,
-    /// How many nodes may join by it; absent: any number.
-    uses: Option<u32>,
-    /// After what time it ends, such as `24h`; absent: never.
-    expires: Option<String>,
-}
 
 fn role(word: &str) -> Result<Role, ApiError> {
     match word {
@@ -55,21 +42,19 @@ pub async fn list(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let now = Clock::default().now();
     let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
-    let shown = tokens.filter(|token| token.is_valid(now)).map(|token| {
-        json!({
-            "id": token.id,
-            "role": token.role().word(),
-            "uses_left": token.uses_left,
-            "created_at": time(token.created_at),
-            "expires_at": (token.expires_at != 0).then(|| time(token.expires_at)),
-        })
+    let shown = tokens.filter(|token| token.is_valid(now)).map(|token| TokenInfo {
+        id: token.id.clone(),
+        role: token.role().word().to_string(),
+        uses_left: token.uses_left,
+        created_at: time(token.created_at),
+        expires_at: (token.expires_at != 0).then(|| time(token.expires_at)),
     });
     ok(&shown.collect::<Vec<_>>())
 }
 
 /// Answers the token, which is stored nowhere, and the address to join by.
 pub async fn create(api: &Api, body: Incoming) -> Answer {
-    let new: NewToken = read_own_json(body).await?;
+    let new: CreateToken = read_own_json(body).await?;
     let (role, expires_at) = (role(&new.role)?, end(new.expires.as_deref())?);
     if new.uses == Some(0) {
         return Err(bad_request("a token must have at least one use"));
@@ -85,11 +70,14 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
         expires_at,
         uses_left: new.uses,
     };
-    let answer = json!({
-        "id": record.id,
-        "token": text,
-        "address": state.nodes.get(&api.manager_id()).map(|node| &node.manager_address),
-    });
+    let answer = TokenCreated {
+        id: record.id.clone(),
+        token: text,
+        address: state
+            .nodes
+            .get(&api.manager_id())
+            .map(|node| node.manager_address.clone()),
+    };
     manager
         .propose(Change::CreateJoinToken(CreateJoinToken { token: record }))
         .await?;

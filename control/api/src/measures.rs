@@ -56,8 +56,7 @@ pub async fn all(api: &Api) -> Result<All, ApiError> {
 
 async fn one(api: &Api, node_id: &str) -> Option<Measure> {
     if api.manager_id() == node_id {
-        let own = api.daemon.page("measure").await?;
-        return serde_json::from_value(own).ok();
+        return api.daemon.measure().await;
     }
     let idle = api.measures.take(node_id);
     let again = idle.is_some();

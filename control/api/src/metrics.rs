@@ -3,26 +3,16 @@
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::json;
+use skep_model::api::metrics::{MetricsConfig, SetMetrics};
 use skep_orchestrator::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
 
 use crate::Api;
 use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
 use crate::swarm::set_labels;
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Switch {
-    /// Address and port; absent: no node serves metrics.
-    listen: Option<String>,
-    /// Who may read them, as in `skep ingress allow`; absent: clients with private addresses.
-    allow: Option<String>,
-}
-
 /// Answers what nodes will say in a moment.
 pub async fn switch(api: &Api, body: Incoming) -> Answer {
-    let Switch {
+    let SetMetrics {
         listen: address,
         allow,
     } = read_own_json(body).await?;
@@ -50,8 +40,5 @@ pub async fn switch(api: &Api, body: Incoming) -> Answer {
         .filter_map(|(name, value)| Some((name.to_string(), value.clone()?)));
     let settings = settings(&given.collect());
     set_labels(api, labels.into()).await?;
-    ok(&json!({
-        "listen": settings.as_ref().map(|settings| &settings.listen),
-        "allowed": settings.iter().flat_map(|settings| &settings.allowed).map(|network| network.net().to_string()).collect::<Vec<_>>(),
-    }))
+    ok(&settings.map(MetricsConfig::from).unwrap_or_default())
 }

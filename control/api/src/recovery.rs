@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
-use serde_json::json;
+use skep_model::api::backup::{KeyRequest, KeyResponse};
 use skep_model::id::object_id;
 use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec};
 use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
@@ -47,18 +47,16 @@ fn no_key() -> ApiError {
     fail(StatusCode::CONFLICT, text)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct KeyBody {
-    /// Makes a key if the swarm has none. Only for callers that show the key to a person.
-    create: bool,
-}
-
 async fn key(api: &Api, body: Incoming) -> Answer {
-    let KeyBody { create } = read_own_json(body).await?;
+    let KeyRequest { create } = read_own_json(body).await?;
     let (manager, state) = api.fresh_state().await?;
     match stored_key(&state)? {
-        Some(key) => return ok(&json!({"key": key.text(), "is_new": false})),
+        Some(key) => {
+            return ok(&KeyResponse {
+                key: key.text(),
+                is_new: false,
+            });
+        }
         None if !create => return Err(no_key()),
         None => {}
     }
@@ -73,7 +71,7 @@ async fn key(api: &Api, body: Incoming) -> Answer {
         },
     };
     manager.propose(Change::CreatePayload(change)).await?;
-    ok(&json!({"key": key, "is_new": true}))
+    ok(&KeyResponse { key, is_new: true })
 }
 
 #[derive(Deserialize)]

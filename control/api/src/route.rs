@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
+use serde::Serialize;
 use skep_model::PayloadKind;
 
 use crate::answer::{Answer, bad_request, fail, manager, ok};
@@ -94,8 +95,15 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
             recovery::answer(api, &segments[1..], call.request.into_body()).await
         }
         ("POST", ["skep", "import"]) => import::propose(api, call.request.into_body()).await,
-        ("GET", ["skep", ..]) => page(api, &segments[1..].join("/")).await,
-        ("POST", ["skep", ..]) => order(api, &segments[1..].join("/")).await,
+        ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
+        ("GET", ["skep", "ingress"]) => ok(&api.daemon.ingress()),
+        ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),
+        ("GET", ["skep", "dns", "answering"]) => ok_or_not_found(api.daemon.dns_status().await),
+        ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
+        ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.page(&segments[1..].join("/")).await),
+        ("POST", ["skep", ..]) => {
+            ok_or_not_found(api.daemon.order(&segments[1..].join("/")).await.transpose()?)
+        }
         (_, ["networks", ..]) => networks::answer(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::answer(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::answer(api, method.as_str(), &segments, call, &query).await,
@@ -163,19 +171,8 @@ fn answers_at_once(segments: &[&str]) -> bool {
     }
 }
 
-/// What the `skep` command reads.
-async fn page(api: &Api, path: &str) -> Answer {
-    match api.daemon.page(path).await {
-        Some(page) => ok(&page),
-        None => Err(fail(StatusCode::NOT_FOUND, "page not found")),
-    }
-}
-
-async fn order(api: &Api, path: &str) -> Answer {
-    match api.daemon.order(path).await {
-        Some(done) => ok(&done?),
-        None => Err(fail(StatusCode::NOT_FOUND, "page not found")),
-    }
+fn ok_or_not_found(response: Option<impl Serialize>) -> Answer {
+    ok(&response.ok_or_else(|| fail(StatusCode::NOT_FOUND, "page not found"))?)
 }
 
 async fn ingress_path(api: &Api, method: &Method, rest: &[&str], call: Call) -> Answer {

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_manager::ControlError;
 use skep_manager::{Authority, AuthorityError, UnlockKey, token};
+use skep_model::api::net::{Encryption, SetEncryption};
 use skep_model::{
     Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
 };
@@ -263,26 +264,22 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
     empty(StatusCode::OK)
 }
 
-#[derive(Deserialize)]
-struct EncryptBody {
-    always: bool,
-    #[serde(default)]
-    allow_public: bool,
-}
-
 /// `GET /skep/swarm/encrypt`: what is encrypted, and the names of the networks that are not.
 pub async fn encryption(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
-    ok(&json!({
-        "always": encryption::is_always(&state),
-        "allow_public": encryption::allows_public(&state),
-        "plain": encryption::plain_networks(&state),
-    }))
+    ok(&Encryption {
+        always: encryption::is_always(&state),
+        allow_public: encryption::allows_public(&state),
+        plain: encryption::plain_networks(&state)
+            .into_iter()
+            .map(String::from)
+            .collect(),
+    })
 }
 
 /// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Answers as `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> Answer {
-    let body: EncryptBody = read_json(body).await?;
+    let body: SetEncryption = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
     let allow_public = body.allow_public.then(|| "on".to_string());
     let labels = vec![

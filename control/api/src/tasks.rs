@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use skep_model::api::containers::ContainerInfo;
 use skep_model::{Task, TaskState, Word};
 use skep_orchestrator::dirty;
 use skep_orchestrator::state::{By, ClusterState, has_ended, node_name, task_name};
@@ -93,24 +93,27 @@ pub async fn containers(api: &Api, query: &Query) -> Answer {
         let is_wanted = wants_all || task.status.state() == TaskState::Running;
         is_wanted && !container_of(task).is_empty()
     });
-    let mut rows: Vec<(String, Value)> = tasks.map(|task| container(&state, task)).collect();
-    rows.sort_by(|(one, _), (other, _)| one.cmp(other));
-    let rows: Vec<Value> = rows.into_iter().map(|(_, row)| row).collect();
+    let mut rows: Vec<ContainerInfo> = tasks.map(|task| container(&state, task)).collect();
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
     ok(&rows)
 }
 
-fn container(state: &ClusterState, task: &Task) -> (String, Value) {
-    let name = task_name(task);
-    let image = &task.spec.container.image;
-    let row = json!({
-        "id": container_of(task),
-        "name": name,
-        "image": image.split_once('@').map_or(image.as_str(), |(image, _)| image),
-        "node": state.nodes.get(&task.node_id).map(|node| node_name(node)),
-        "state": task.status.state().word(),
-        "since": time(task.status.timestamp),
-    });
-    (name, row)
+fn container(state: &ClusterState, task: &Task) -> ContainerInfo {
+    let image = task.spec.container.image.as_str();
+    ContainerInfo {
+        id: container_of(task).to_string(),
+        name: task_name(task),
+        image: image
+            .split_once('@')
+            .map_or(image, |(image, _)| image)
+            .to_string(),
+        node: state
+            .nodes
+            .get(&task.node_id)
+            .map(|node| node_name(node).to_string()),
+        state: task.status.state().word().to_string(),
+        since: time(task.status.timestamp),
+    }
 }
 
 pub async fn inspect(api: &Api, reference: &str) -> Answer {

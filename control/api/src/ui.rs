@@ -2,10 +2,10 @@
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::Deserialize;
 use serde_json::json;
 use skep_manager::Manager;
 use skep_manager::web;
+use skep_model::api::ui::SetUi;
 use skep_model::id::object_id;
 use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -16,17 +16,8 @@ use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
 use crate::daemon::ApiError;
 use crate::swarm::set_labels;
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Switch {
-    /// Address and port; empty: the loopback address. Absent: off.
-    listen: Option<String>,
-    #[serde(default)]
-    allow_changes: bool,
-}
-
 pub async fn switch(api: &Api, body: Incoming) -> Answer {
-    let switch: Switch = read_own_json(body).await?;
+    let switch: SetUi = read_own_json(body).await?;
     let address = switch.listen.as_deref().map(listen).transpose();
     let address = address.map_err(bad_request)?.map(|address| address.to_string());
     let (manager, state) = api.fresh_state().await?;

@@ -1,7 +1,7 @@
 //! Serves `skep upgrade`. `status` shows the swarm's level (the version of its rules) and the newest level that each node supports.
 //! `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
 
-use serde_json::json;
+use skep_model::api::upgrade::{NodeLevel, UpgradeStatus};
 use skep_model::{Change, Code, RaiseLevel};
 use skep_orchestrator::level;
 use skep_orchestrator::state::node_name;
@@ -13,13 +13,16 @@ use crate::answer::{Answer, ok, rpc_error};
 pub async fn show(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let nodes = state.nodes.values();
-    let rows = nodes.map(|node| json!({"node": node_name(node), "knows": node.newest_level}));
-    ok(&json!({
-        "level": state.level(),
-        "common": level::common(&state),
-        "due": level::due(&state).map(crate::core::shape::time),
-        "nodes": rows.collect::<Vec<_>>(),
-    }))
+    let rows = nodes.map(|node| NodeLevel {
+        node: node_name(node).to_string(),
+        knows: node.newest_level,
+    });
+    ok(&UpgradeStatus {
+        level: state.level(),
+        common: level::common(&state),
+        due: level::due(&state).map(crate::core::shape::time),
+        nodes: rows.collect(),
+    })
 }
 
 /// `POST .../finish`: takes the newest level that any node knows. Refused with the names of the nodes that do not know it.

@@ -16,11 +16,11 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use serde_json::Value;
 use skep_common::chain;
 use skep_manager::Leader;
 use skep_manager::Manager;
 use skep_model::Measure;
+use skep_model::api::ingress::IngressStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -152,12 +152,11 @@ async fn drawn(manager: &Manager, mut around: watch::Receiver<Option<Arc<Around>
 
 async fn surroundings(api: &Api, around: &watch::Sender<Option<Arc<Around>>>) {
     loop {
-        let (status, ingress) = tokio::join!(api.daemon.page("status"), api.daemon.page("ingress"));
-        let (status, ingress) = (status.unwrap_or_default(), ingress.unwrap_or_default());
+        let status = api.daemon.status().await;
         let new = Around {
-            health: status["health"].as_str().unwrap_or_default().to_string(),
-            findings: status["findings"].clone(),
-            holders: holders(&ingress),
+            health: status.health,
+            findings: status.findings,
+            holders: holders(&api.daemon.ingress()),
         };
         around.send_if_modified(|old| {
             let is_new = old.as_deref() != Some(&new);
@@ -170,14 +169,10 @@ async fn surroundings(api: &Api, around: &watch::Sender<Option<Arc<Around>>>) {
     }
 }
 
-fn holders(ingress: &Value) -> BTreeMap<String, String> {
-    let rows = ingress["addresses"].as_array().into_iter().flatten();
-    let held = rows.filter_map(|row| {
-        let address = row["address"].as_str()?;
-        let bare = address.split('/').next().unwrap_or(address);
-        Some((bare.to_string(), row["holder"].as_str()?.to_string()))
-    });
-    held.collect()
+fn holders(ingress: &IngressStatus) -> BTreeMap<String, String> {
+    let rows = ingress.addresses.iter();
+    rows.filter_map(|row| Some((row.ip().to_string(), row.holder.clone()?)))
+        .collect()
 }
 
 async fn loads(api: &Api, shown: &Sender) {

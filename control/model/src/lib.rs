@@ -5,6 +5,7 @@
 //! the same type for storage and for the API's JSON ([`json`]).
 
 pub mod address;
+pub mod api;
 pub mod assignment;
 pub mod certificate;
 pub mod cluster;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use skep_model::*;
 
 use super::state::*;
@@ -13,7 +13,7 @@ use crate::plan::schedule::why::{Answer, Reason, answers};
 use crate::{constraint, faults};
 
 /// One finding of `skep explain`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explained {
     pub text: String,
     /// A command or advice that fixes the problem. Empty if nothing is wrong.

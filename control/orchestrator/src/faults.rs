@@ -8,11 +8,11 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::api::finding::Finding;
 use skep_model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
 
 use crate::cron::{settings, swarm_labels};
 use crate::duration::age;
-use crate::finding::Finding;
 use crate::overview::{Counted, managers, members, quorum, services};
 use crate::state::{ClusterState, is_wanted, node_name};
 use crate::volume::backups::due;

@@ -25,7 +25,6 @@ pub mod duration;
 pub mod explain;
 pub mod failures;
 pub mod faults;
-pub mod finding;
 pub mod gateway;
 mod generic;
 pub mod imported;

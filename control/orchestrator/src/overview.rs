@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use skep_model::api::status::{Count, Overview};
 use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
 use crate::state::{By, ClusterState, is_completed, is_job, is_wanted, takes_place};
@@ -120,38 +121,10 @@ pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
     members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
 }
 
-/// The number of healthy objects, and the total number of objects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
-    pub good: u64,
-    pub all: u64,
-}
-
-impl Count {
-    pub fn of<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
-        all.into_iter().fold(Count::default(), |count, one| Count {
-            good: count.good + u64::from(is_good(one)),
-            all: count.all + 1,
-        })
-    }
-}
-
 /// Counts the managers, and also returns the size of a quorum. `answering` holds the Raft ids of the managers that respond.
 pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
     let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
     (count, count.all / 2 + 1)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overview {
-    /// A node counts as good if it is ready.
-    pub nodes: Count,
-    /// A manager counts as good if it responds.
-    pub managers: Count,
-    /// A service counts as good if all of its tasks are running.
-    pub services: Count,
-    /// A task counts as good if it is running.
-    pub tasks: Count,
 }
 
 /// Counts nodes, managers, services and tasks. `answering` holds the Raft ids of the managers that respond.

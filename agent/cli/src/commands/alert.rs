@@ -7,17 +7,18 @@ use anyhow::{Context, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use skep_acme::core::names::stored_as;
-use skep_client::json::{list, text};
 use skep_client::output::{Format, Output};
-use skep_client::{ask, get, request, tell};
 use skep_host::say;
+use skep_model::api::Fallible;
+use skep_model::api::alerts::AlertTest;
 use skep_model::duration;
 use skep_monitoring::alerts::core::shown::{Row, Shown};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK, Webhook, host};
 
+use super::objects::Secret;
 use super::show::table;
 
 #[derive(Debug, Subcommand)]
@@ -64,17 +65,12 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
             set(&webhook).await
         }
         AlertCommand::Test => {
-            let answer = tell(Method::POST, "alert/test", None).await?;
-            let taken = &answer["answer"];
-            let said = match text(&taken["text"]) {
-                said if said.is_empty() => said,
-                said => format!(": {said}"),
+            let AlertTest { server, answer } = skep_client::post_empty("/skep/alert/test").await?;
+            let text = match answer.text.as_str() {
+                "" => String::new(),
+                text => format!(": {text}"),
             };
-            say!(
-                "{} took the message and answered {}{said}",
-                text(&answer["server"]),
-                text(&taken["status"])
-            );
+            say!("{server} took the message and answered {}{text}", answer.status);
             Ok(())
         }
         AlertCommand::Ls(output) => ls(output.output).await,
@@ -102,7 +98,7 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
         "Labels": {WEBHOOK: server},
         "Data": STANDARD.encode(data),
     });
-    request(Method::POST, "/secrets/create", Some(&spec)).await?;
+    skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
     remove(&before)
         .await
         .context("the new address is in use, but the old one is still stored")?;
@@ -112,30 +108,21 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
 
 /// Ids of those with an address for alerts.
 async fn secrets() -> anyhow::Result<Vec<String>> {
-    let secrets: Value = get("/secrets").await?;
-    let ours = list(&secrets)
-        .iter()
-        .filter(|secret| !secret["Spec"]["Labels"][WEBHOOK].is_null());
-    Ok(ours.map(|secret| text(&secret["ID"])).collect())
+    let mut secrets: Vec<Secret> = skep_client::get("/secrets").await?;
+    secrets.retain(|secret| secret.spec.labels.contains_key(WEBHOOK));
+    Ok(secrets.into_iter().map(|secret| secret.id).collect())
 }
 
 async fn remove(ids: &[String]) -> anyhow::Result<()> {
     for id in ids {
-        request(Method::DELETE, &format!("/secrets/{id}"), None).await?;
+        skep_client::delete::<IgnoredAny>(&format!("/secrets/{id}")).await?;
     }
     Ok(())
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
-    let answer = ask("alert").await?;
-    if let Some(error) = answer["error"].as_str().filter(|_| answer["faults"].is_null()) {
-        bail!("{error}");
-    }
-    match format {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
-        Format::Table => say!("{}", shown(&serde_json::from_value(answer)?)),
-    }
-    Ok(())
+    let response: Fallible<Shown> = skep_client::get("/skep/alert").await?;
+    format.print(&response.into_result()?, shown)
 }
 
 fn shown(answer: &Shown) -> String {
@@ -170,7 +157,7 @@ fn shown(answer: &Shown) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_orchestrator::finding::Severity;
+    use skep_model::api::finding::Severity;
 
     use super::*;
 

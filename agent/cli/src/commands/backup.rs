@@ -9,12 +9,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use hyper::Method;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use serde_json::json;
-use skep_client::{post_slowly, tell};
 use skep_host::say;
+use skep_model::api::backup::{KeyRequest, KeyResponse};
 use skep_orchestrator::backup::{Backup, BackupKey, FIRST_WORDS};
 use skep_orchestrator::state::node_name;
 
@@ -38,22 +36,21 @@ pub struct Options {
 /// When this node is no manager, the swarm has no leader, or the file cannot be written. Older backups stay as they are then.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     // Nobody reads what a nightly backup prints. A key that nobody has seen would make the backups worthless.
-    let create = json!({"create": options.keep.is_none()});
-    let answer = tell(Method::POST, "backup/key", Some(&create)).await?;
-    let key = answer["key"].as_str().context("the agent's answer has no key")?;
+    let create = options.keep.is_none();
+    let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
     let Some(place) = options.file else {
         say!("{key}");
         return Ok(());
     };
-    if answer["is_new"] == true {
+    if is_new {
         say!(
             "This key opens all backups of this swarm:\n\n    {key}\n\nKeep it outside of the swarm, for example in a password manager. \
              Nobody can restore a backup without it.\n`skep backup --show-key` prints it again, as long as the swarm lives.\n"
         );
     }
-    let bytes = post_slowly("backup", Bytes::new()).await?;
+    let bytes = skep_client::post_slowly("/skep/backup", Bytes::new()).await?;
     // The agent may be newer than this command.
-    let backup = Backup::open(&bytes, &BackupKey::parse(key)?, u32::MAX).context("check the new backup")?;
+    let backup = Backup::open(&bytes, &BackupKey::parse(&key)?, u32::MAX).context("check the new backup")?;
     let path = match options.keep {
         Some(_) => path_in(&place, Timestamp::now())?,
         None => place.clone(),

@@ -5,7 +5,7 @@ use serde::Serialize;
 use skep_client::output::Format;
 use skep_host::config::File;
 use skep_host::say;
-use skep_host::setting::{Setting, Source};
+use skep_host::setting::{ConfigResponse, Setting, Source};
 
 use super::show;
 
@@ -23,9 +23,9 @@ struct Report {
 pub async fn run(format: Format) -> anyhow::Result<()> {
     let file = File::read();
     let planned = file.as_ref().map_or(Ok(Vec::new()), File::alone)?;
-    let report = match skep_client::ask("config").await {
+    let report = match skep_client::get_bytes("/skep/config").await {
         Ok(answer) => {
-            let settings: Vec<Setting> = serde_json::from_value(answer["settings"].clone())?;
+            let ConfigResponse { settings } = skep_client::decode(&answer)?;
             Report {
                 agent_error: None,
                 after_restart: changes(&settings, planned),

@@ -2,14 +2,12 @@
 //! labels, which `swarm/src/core/cron.rs` interprets.
 
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
-use skep_client::json::{list, text};
+use skep_client::escape;
 use skep_client::output::{Format, Output};
-use skep_client::{ask, escape, tell};
 use skep_host::say;
+use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
-use super::show::table;
+use super::show::{rows_of, some};
 
 #[derive(Debug, Subcommand)]
 pub enum CronCommand {
@@ -42,86 +40,88 @@ pub enum CronCommand {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: CronCommand) -> anyhow::Result<()> {
     match command {
-        CronCommand::Ls(output) => output.output.print(&ask("cron").await?, services),
+        CronCommand::Ls(output) => output
+            .output
+            .print(&skep_client::get("/skep/cron").await?, services),
         CronCommand::Run { service, replace } => {
-            let path = format!("cron/{}/run", escape(&service));
-            let started = tell(Method::POST, &path, Some(&json!({"replace": replace}))).await?;
-            let name = text(&started["service"]);
+            let path = format!("/skep/cron/{}/run", escape(&service));
+            let RunStarted { service: name } = skep_client::post(&path, &StartRun { replace }).await?;
             say!("{name} runs: 'docker service ps {name}' shows its tasks");
             Ok(())
         }
         CronCommand::History { service, output } => {
-            let runs = ask(&format!("cron/{}", escape(&service))).await?;
-            output.output.print(&runs, history)
+            let runs: Vec<CronRun> = skep_client::get(&format!("/skep/cron/{}", escape(&service))).await?;
+            output.output.print(runs.as_slice(), history)
         }
         CronCommand::On { timezone } => switch(true, timezone).await,
         CronCommand::Off => switch(false, None).await,
     }
 }
 
-async fn switch(is_on: bool, timezone: Option<String>) -> anyhow::Result<()> {
-    let body = json!({"reads_swarm_cronjob": is_on, "timezone": timezone});
-    let answer = tell(Method::POST, "cron", Some(&body)).await?;
-    Format::Table.print(&answer, services)
+async fn switch(reads_swarm_cronjob: bool, timezone: Option<String>) -> anyhow::Result<()> {
+    let config = CronConfig {
+        reads_swarm_cronjob,
+        timezone,
+    };
+    Format::Table.print(&skep_client::post("/skep/cron", &config).await?, services)
 }
 
-fn services(answer: &Value) -> String {
-    let labels = match answer["reads_swarm_cronjob"].as_bool() {
-        Some(true) => "labels of swarm-cronjob count",
-        _ => "labels of swarm-cronjob mean nothing: 'skep cron on' changes that",
+fn services(response: &CronList) -> String {
+    let labels = match response.reads_swarm_cronjob {
+        true => "labels of swarm-cronjob count",
+        false => "labels of swarm-cronjob mean nothing: 'skep cron on' changes that",
     };
-    let mut shown = table(&["SERVICE", "SCHEDULE", "TIME ZONE", "NEXT RUN", "LAST RUN"]);
-    for row in list(&answer["services"]) {
-        let next = match row["error"].as_str() {
+    let rows = response.services.iter().map(|row| {
+        let next = match &row.error {
             Some(error) => format!("never: {error}"),
-            None => text(&row["next"]),
+            None => row.next.clone().unwrap_or_default(),
         };
-        let last = match &row["last"] {
-            Value::Null => "none yet".to_string(),
-            last => format!("{}, {}", text(&last["state"]), text(&last["time"])),
+        let last = match &row.last {
+            Some(last) => format!("{}, {}", last.state, last.time.as_deref().unwrap_or_default()),
+            None => "none yet".to_string(),
         };
-        shown.add_row([
-            text(&row["service"]),
-            text(&row["schedule"]),
-            text(&row["timezone"]),
+        [
+            row.service.clone(),
+            row.schedule.clone(),
+            row.timezone.clone(),
             next,
             last,
-        ]);
-    }
-    match list(&answer["services"]) {
-        [] => format!("no service has a schedule\n{labels}"),
-        _ => format!("{shown}\n\n{labels}"),
+        ]
+    });
+    match rows_of(
+        &["SERVICE", "SCHEDULE", "TIME ZONE", "NEXT RUN", "LAST RUN"],
+        rows,
+    ) {
+        Some(table) => format!("{table}\n\n{labels}"),
+        None => format!("no service has a schedule\n{labels}"),
     }
 }
 
-fn history(runs: &Value) -> String {
-    let mut shown = table(&["TIME", "STATE", "STARTED", "ENDED", "REASON"]);
-    for run in list(runs) {
-        let time = match run["first"].as_str() {
-            Some(first) => format!("{first} to {}", text(&run["time"])),
-            None if run["by_hand"] == true => format!("{} by hand", text(&run["time"])),
-            None => text(&run["time"]),
+fn history(runs: &[CronRun]) -> String {
+    let rows = runs.iter().map(|run| {
+        let time = run.time.clone().unwrap_or_default();
+        let time = match &run.first {
+            Some(first) => format!("{first} to {time}"),
+            None if run.by_hand => format!("{time} by hand"),
+            None => time,
         };
-        let or_dash = |value: &Value| match value {
-            Value::Null => "-".to_string(),
-            value => text(value),
-        };
-        shown.add_row([
+        [
             time,
-            text(&run["state"]),
-            or_dash(&run["started"]),
-            or_dash(&run["ended"]),
-            text(&run["text"]),
-        ]);
-    }
-    match list(runs) {
-        [] => "it has not run yet".to_string(),
-        _ => shown.to_string(),
-    }
+            run.state.clone(),
+            some(run.started.as_deref(), "-"),
+            some(run.ended.as_deref(), "-"),
+            run.text.clone(),
+        ]
+    });
+    rows_of(&["TIME", "STATE", "STARTED", "ENDED", "REASON"], rows)
+        .unwrap_or_else(|| "it has not run yet".to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
         let answer = json!({"reads_swarm_cronjob": true, "services": [
             {"service": "dump", "schedule": "x", "timezone": "UTC", "next": null, "last": null, "error": "label y=x: no"},
         ]});
-        let shown = services(&answer);
+        let shown = services(&from_json(answer));
         assert!(
             shown.contains("never: label y=x: no") && shown.contains("none yet"),
             "{shown}"
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn times_without_a_run_are_one_line() {
-        let shown = history(&json!([
+        let shown = history(&from_json::<Vec<_>>(json!([
             {"time": "12:05", "first": "12:01", "by_hand": false, "state": "skipped", "started": null, "ended": null, "text": ""},
-        ]));
+        ])));
         assert!(
             shown.contains("12:01 to 12:05") && shown.lines().count() == 2,
             "{shown}"

@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
-use skep_client::json::{list, text};
+use skep_client::escape;
 use skep_client::output::Output;
-use skep_client::{ask, escape, tell};
 use skep_host::say;
+use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
 use tokio::time::{sleep, timeout};
 
 use super::show::table;
 
-const PAGE: &str = "dns/zones";
+const PAGE: &str = "/skep/dns/zones";
 /// How long a new zone may take until all nodes answer for it.
 const DEADLINE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(200);
@@ -46,27 +44,26 @@ pub enum ZoneCommand {
 pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
     let DnsCommand::Zone { command } = command;
     match command {
-        ZoneCommand::Add { name } => add(&name).await,
-        ZoneCommand::Ls(output) => output.output.print(&ask(PAGE).await?, shown),
+        ZoneCommand::Add { name } => add(name).await,
+        ZoneCommand::Ls(output) => output.output.print(&skep_client::get(PAGE).await?, shown),
         ZoneCommand::Rm { name } => {
-            let removed = tell(Method::DELETE, &format!("{PAGE}/{}", escape(&name)), None).await?;
-            say!("the swarm no longer answers for {}", text(&removed["zone"]));
+            let ZoneRemoved { zone } = skep_client::delete(&format!("{PAGE}/{}", escape(&name))).await?;
+            say!("the swarm no longer answers for {zone}");
             Ok(())
         }
     }
 }
 
-async fn add(name: &str) -> anyhow::Result<()> {
-    let added = tell(Method::POST, PAGE, Some(&json!({"name": name}))).await?;
-    let zone = text(&added["zone"]);
-    for silent in list(&added["not_asked"]) {
-        say!("not asked whether its port 53 is free: {}", text(silent));
+async fn add(name: String) -> anyhow::Result<()> {
+    let ZoneAdded { zone, not_asked } = skep_client::post(PAGE, &AddZone { name }).await?;
+    for node in not_asked {
+        say!("not asked whether its port 53 is free: {node}");
     }
-    let mut last = Value::Null;
+    let mut last = ZoneList::default();
     let answered = async {
         loop {
-            last = ask(PAGE).await?;
-            if list(&last["nodes"]).iter().all(answers) {
+            last = skep_client::get(PAGE).await?;
+            if last.nodes.iter().all(answers) {
                 return anyhow::Ok(());
             }
             sleep(LOOK).await;
@@ -83,45 +80,41 @@ async fn add(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn answers(node: &Value) -> bool {
-    !list(&node["addresses"]).is_empty() && list(&node["problems"]).is_empty()
+fn answers(node: &ZoneServer) -> bool {
+    !node.addresses.is_empty() && node.problems.is_empty()
 }
 
-fn shown(answer: &Value) -> String {
-    let zones: Vec<String> = list(&answer["zones"]).iter().map(text).collect();
-    if zones.is_empty() {
+fn shown(response: &ZoneList) -> String {
+    if response.zones.is_empty() {
         return "the swarm answers for no zone: 'skep dns zone add' changes that".to_string();
     }
     let mut nodes = table(&["NODE", "ANSWERS ON", "PROBLEMS"]);
-    for node in list(&answer["nodes"]) {
-        let lines = |value: &Value| list(value).iter().map(text).collect::<Vec<_>>().join("\n");
-        nodes.add_row([
-            text(&node["node"]),
-            lines(&node["addresses"]),
-            lines(&node["problems"]),
-        ]);
+    for node in &response.nodes {
+        let addresses: Vec<String> = node.addresses.iter().map(ToString::to_string).collect();
+        nodes.add_row([&node.node, &addresses.join("\n"), &node.problems.join("\n")]);
     }
+    let zones: Vec<&str> = response.zones.iter().map(String::as_str).collect();
     format!("{}\n\n{nodes}", zones.join("\n"))
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn a_node_that_cannot_answer_says_why() {
-        let answer = json!({"zones": ["swarm.lan"], "nodes": [
+        let answer: ZoneList = from_json(json!({"zones": ["swarm.lan"], "nodes": [
             {"node": "n1", "addresses": ["192.0.2.1"], "problems": []},
             {"node": "n2", "addresses": [], "problems": ["port 53 is taken"]},
-        ]});
+        ]}));
         let text = shown(&answer);
         assert!(
             text.starts_with("swarm.lan\n") && text.contains("port 53 is taken"),
             "{text}"
         );
-        assert_eq!(
-            list(&answer["nodes"]).iter().filter(|node| answers(node)).count(),
-            1
-        );
+        assert_eq!(answer.nodes.iter().filter(|node| answers(node)).count(), 1);
     }
 }

@@ -1,9 +1,8 @@
 //! `skep explain`: prints, node by node, why a task is pending or has failed, with advice. `swarm/src/core/explain.rs` has the texts.
 
-use serde_json::Value;
-use skep_client::json::{list, text};
+use skep_client::escape;
 use skep_client::output::Output;
-use skep_client::{ask, escape};
+use skep_orchestrator::explain::Explained;
 
 /// Nodes that are shown.
 const NODES: usize = 10;
@@ -20,23 +19,24 @@ pub struct Options {
 /// # Errors
 /// When the agent cannot be reached, or there is no such service or task.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let answer = ask(&format!("explain/{}", escape(&options.reference))).await?;
-    options.output.output.print(&answer, page)
+    let path = format!("/skep/explain/{}", escape(&options.reference));
+    let findings: Vec<Explained> = skep_client::get(&path).await?;
+    options.output.output.print(findings.as_slice(), page)
 }
 
-fn page(answer: &Value) -> String {
+fn page(findings: &[Explained]) -> String {
     let mut lines = Vec::new();
-    for told in list(answer) {
-        lines.push(text(&told["text"]));
-        lines.extend(fix(told, "    "));
-        let nodes = list(&told["nodes"]);
+    for finding in findings {
+        lines.push(finding.text.clone());
+        lines.extend(fix(&finding.remedy, "    "));
+        let nodes = &finding.nodes;
         // The first node lacks least. What has more wrong with it is not worth mending.
-        let least = nodes.first().map_or(0, |node| list(&node["reasons"]).len());
+        let least = nodes.first().map_or(0, |node| node.reasons.len());
         for node in nodes.iter().take(NODES) {
-            let reasons = list(&node["reasons"]);
+            let reasons = &node.reasons;
             for reason in reasons {
-                lines.push(format!("    {}: {}", text(&node["node"]), text(&reason["text"])));
-                lines.extend(fix(reason, "        ").filter(|_| reasons.len() == least));
+                lines.push(format!("    {}: {}", node.node, reason.text));
+                lines.extend(fix(&reason.remedy, "        ").filter(|_| reasons.len() == least));
             }
         }
         if let Some(more @ 1..) = nodes.len().checked_sub(NODES) {
@@ -46,13 +46,13 @@ fn page(answer: &Value) -> String {
     lines.join("\n")
 }
 
-fn fix(told: &Value, indent: &str) -> Option<String> {
-    let remedy = text(&told["remedy"]);
+fn fix(remedy: &str, indent: &str) -> Option<String> {
     (!remedy.is_empty()).then(|| format!("{indent}fix: {remedy}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
     use serde_json::json;
 
     use super::*;
@@ -63,11 +63,13 @@ mod tests {
         let answer =
             json!([{"text": "web.1 waits:", "remedy": "", "nodes": [{"node": "n1", "reasons": [reason]}]}]);
         assert_eq!(
-            page(&answer),
+            page(&from_json::<Vec<_>>(answer.clone())),
             "web.1 waits:\n    n1: it is drained\n        fix: docker node update"
         );
         let node = answer[0]["nodes"][0].clone();
-        let many = page(&json!([{"text": "web.1 waits:", "remedy": "", "nodes": vec![node; 12]}]));
+        let many = page(&from_json::<Vec<_>>(
+            json!([{"text": "web.1 waits:", "remedy": "", "nodes": vec![node; 12]}]),
+        ));
         assert!(
             many.ends_with("and 2 more nodes: --output json shows them"),
             "{many}"

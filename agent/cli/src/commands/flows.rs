@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use skep_client::output::Format;
-use skep_client::{Lines, ask, escape, follow, request};
+use skep_client::{Lines, escape, follow};
 use skep_ebpf_loader::DropReason;
 use skep_host::{say, say_error};
+use skep_model::api::status::Status;
 use skep_model::{Flow, FlowEnd};
 use tokio::time::{Instant, timeout_at};
 
@@ -98,14 +99,18 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 /// On a manager those of all nodes, else those of this node.
 async fn open(options: &Options) -> anyhow::Result<Lines> {
-    let status = ask("status").await?;
-    if status["swarm"]["role"] != "manager" {
+    let status: Status = skep_client::get("/skep/status").await?;
+    if status
+        .swarm
+        .member()
+        .is_none_or(|member| member.role != "manager")
+    {
         say_error!("this node is not a manager: only its own packets are shown");
         return follow("/skep/flow").await;
     }
     for (kind, name) in [("services", &options.service), ("nodes", &options.node)] {
         if let Some(name) = name {
-            request(hyper::Method::GET, &format!("/{kind}/{}", escape(name)), None).await?;
+            skep_client::get_bytes(&format!("/{kind}/{}", escape(name))).await?;
         }
     }
     follow("/skep/flows").await

@@ -63,7 +63,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     for ports in &options.ports {
         let listener = TcpListener::bind((options.address, ports.here)).await;
         let listener = listener.with_context(|| format!("listen on port {} of this machine", ports.here))?;
-        let page = format!("forward/{}?port={}", escape(&options.target), ports.there);
+        let page = format!("/skep/forward/{}?port={}", escape(&options.target), ports.there);
         // Whoever mistypes a name should hear of it now, and not at the first connection.
         let (task, _) = upgrade(&page).await?;
         say!(

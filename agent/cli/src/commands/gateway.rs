@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
-use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use skep_client::json::{list, text};
+use skep_client::json::text;
 use skep_client::output::Output;
-use skep_client::{get, request};
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::Log;
@@ -18,6 +17,7 @@ use skep_host::{say, say_error};
 use skep_orchestrator::gateway::{IMAGE, STRICT};
 use tokio::time::{Instant, sleep};
 
+use super::objects::Task;
 use certificate::CertificateCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, Try};
@@ -180,13 +180,13 @@ async fn on(options: &On) -> anyhow::Result<()> {
     let spec = changed(spec, options, &settings);
     match &known {
         Some(service) => update(service, &spec).await?,
-        None => match request(Method::POST, "/services/create", Some(&spec)).await {
+        None => match skep_client::post::<IgnoredAny>("/services/create", &spec).await {
             Err(error) if is_restored => {
                 return Err(
                     error.context("start the gateway with its saved settings (--reset discards them)")
                 );
             }
-            created => drop(created?),
+            created => created.map(drop)?,
         },
     }
     if let Some(opened) = preview::opened(&before, &after) {
@@ -255,11 +255,10 @@ async fn wait() -> anyhow::Result<()> {
     let began = Instant::now();
     let mut said = BTreeSet::new();
     loop {
-        let tasks: Value = get(TASKS).await?;
-        let tasks = list(&tasks);
-        let running = tasks.iter().filter(|task| task["Status"]["State"] == "running");
+        let tasks: Vec<Task> = skep_client::get(TASKS).await?;
+        let running = tasks.iter().filter(|task| task.status.state == "running");
         let running = running.count();
-        let errors = tasks.iter().map(|task| text(&task["Status"]["Err"]));
+        let errors = tasks.iter().map(|task| task.status.err.clone());
         let errors = errors.filter(|error| !error.is_empty());
         let news = (running > 0).then(|| format!("{running} of {} gateways run", tasks.len()));
         for line in errors.chain(news) {
@@ -282,18 +281,15 @@ async fn off() -> anyhow::Result<()> {
     let Some(service) = known().await? else {
         bail!("the gateway is off already");
     };
-    request(
-        Method::DELETE,
-        &format!("/services/{}", text(&service["ID"])),
-        None,
-    )
-    .await?;
+    skep_client::delete::<IgnoredAny>(&format!("/services/{}", text(&service["ID"]))).await?;
     say!("the gateway is off; its settings and middlewares are kept");
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use skep_client::json::list;
+
     use super::*;
 
     fn options() -> On {

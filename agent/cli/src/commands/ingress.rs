@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use skep_client::escape;
 use skep_client::output::Output;
-use skep_client::{ask, ask_or_fail, escape, tell};
 use skep_host::{say, say_error};
+use skep_model::api::ingress::{
+    AddAddress, AddressAdded, AddressInfo, AddressMoved, AddressStatus, AllowLists, IngressStatus,
+    Ipv6Status, MoveAddress, SetAllowList, SetIpv6,
+};
 
 use super::show;
 
@@ -18,7 +21,7 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take after that.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
-const IPV6_PAGE: &str = "ingress/ipv6";
+const IPV6_PAGE: &str = "/skep/ingress/ipv6";
 
 #[derive(Debug, Subcommand)]
 pub enum IngressCommand {
@@ -87,12 +90,12 @@ pub enum AddressCommand {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
-        IngressCommand::Ls(output) => output.output.print(&held().await?, show::ingress),
+        IngressCommand::Ls(output) => output.output.print(held().await?.as_slice(), show::ingress),
         IngressCommand::Move {
             address,
             node,
             detach,
-        } => move_to(&address, &node, detach).await,
+        } => move_to(&address, node, detach).await,
         IngressCommand::Allow {
             mut networks,
             all,
@@ -107,9 +110,10 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
         IngressCommand::Ipv6 { state, output } => {
             let answer = match state {
                 Some(state) => {
-                    tell(Method::POST, IPV6_PAGE, Some(&json!({"enabled": state == "on"}))).await?
+                    let enabled = state == "on";
+                    skep_client::post(IPV6_PAGE, &SetIpv6 { enabled }).await?
                 }
-                None => ask(IPV6_PAGE).await?,
+                None => skep_client::get(IPV6_PAGE).await?,
             };
             output.output.print(&answer, show::ingress_ipv6)
         }
@@ -118,10 +122,10 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
                 address,
                 interface,
                 nodes,
-            } => add(&address, interface.as_deref(), &nodes).await,
+            } => add(&address, interface, nodes).await,
             AddressCommand::Ls(output) => {
-                let addresses = ask("ingress/addresses").await?;
-                output.output.print(&addresses, show::ingress_addresses)
+                let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
+                output.output.print(addresses.as_slice(), show::ingress_addresses)
             }
             AddressCommand::Rm { addresses } => remove(&addresses).await,
         },
@@ -129,31 +133,33 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
 }
 
 /// The addresses as this node sees them held, written as clients write them: without prefix length.
-async fn held() -> anyhow::Result<Value> {
-    let mut page = ask_or_fail("ingress").await?;
-    let mut addresses = page["addresses"].take();
-    for row in addresses.as_array_mut().into_iter().flatten() {
-        if let Some(address) = row["address"].as_str().and_then(|text| text.split('/').next()) {
-            row["address"] = json!(address);
-        }
+async fn held() -> anyhow::Result<Vec<AddressStatus>> {
+    let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
+    for row in &mut addresses {
+        row.address = row.ip().to_string();
     }
     Ok(addresses)
 }
 
 /// Sets the networks if there are any; who may connect then.
-async fn allow(networks: &[String]) -> anyhow::Result<Value> {
-    const PAGE: &str = "ingress/allow";
+async fn allow(networks: &[String]) -> anyhow::Result<AllowLists> {
+    const PAGE: &str = "/skep/ingress/allow";
     if networks.is_empty() {
-        return ask(PAGE).await;
+        return skep_client::get(PAGE).await;
     }
-    tell(Method::POST, PAGE, Some(&json!({"allow": networks.join(",")}))).await
+    let allow = networks.join(",");
+    skep_client::post(PAGE, &SetAllowList { allow }).await
 }
 
-async fn add(address: &str, interface: Option<&str>, nodes: &[String]) -> anyhow::Result<()> {
-    let body = json!({"address": address, "interface": interface.unwrap_or(""), "constraints": nodes});
-    let made = tell(Method::POST, "ingress/addresses", Some(&body)).await?;
-    say!("{}", made["address"].as_str().unwrap_or(address));
-    if address.contains(':') && ask(IPV6_PAGE).await?["enabled"] != true {
+async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
+    let request = AddAddress {
+        address: address.to_string(),
+        interface: interface.unwrap_or_default(),
+        constraints,
+    };
+    let added: AddressAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
+    say!("{}", added.address.as_deref().unwrap_or(address));
+    if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_PAGE).await?.enabled {
         say_error!(
             "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
         );
@@ -165,8 +171,8 @@ async fn add(address: &str, interface: Option<&str>, nodes: &[String]) -> anyhow
 async fn remove(addresses: &[String]) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     for address in addresses {
-        let path = format!("ingress/addresses/{}", escape(address));
-        match tell(Method::DELETE, &path, None).await {
+        let path = format!("/skep/ingress/addresses/{}", escape(address));
+        match skep_client::delete::<IgnoredAny>(&path).await {
             Ok(_) => say!("{address}"),
             Err(error) => failed.push(format!("{error:#}")),
         }
@@ -177,10 +183,9 @@ async fn remove(addresses: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn move_to(address: &str, node: &str, detach: bool) -> anyhow::Result<()> {
-    let path = format!("ingress/addresses/{}/move", escape(address));
-    let moved = tell(Method::POST, &path, Some(&json!({"node": node}))).await?;
-    let (address, node) = (text(&moved, "address")?, text(&moved, "node")?);
+async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {
+    let path = format!("/skep/ingress/addresses/{}/move", escape(address));
+    let AddressMoved { address, node } = skep_client::post(&path, &MoveAddress { node }).await?;
     if detach {
         say!("{address} is to be held by {node}");
         return Ok(());
@@ -189,8 +194,8 @@ async fn move_to(address: &str, node: &str, detach: bool) -> anyhow::Result<()> 
     let arrived = async {
         loop {
             let addresses = held().await?;
-            holder = holder_of(&addresses, address).map(str::to_string);
-            if holder.as_deref() == Some(node) {
+            holder = holder_of(&addresses, &address).map(str::to_string);
+            if holder.as_ref() == Some(&node) {
                 return anyhow::Ok(());
             }
             tokio::time::sleep(LOOK).await;
@@ -207,7 +212,7 @@ async fn move_to(address: &str, node: &str, detach: bool) -> anyhow::Result<()> 
             }
         ),
     }
-    wait_for_provider(address).await?;
+    wait_for_provider(&address).await?;
     say!("{address} is held by {node}");
     Ok(())
 }
@@ -218,8 +223,8 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     loop {
         let addresses = held().await?;
         let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
-        let status = &row["provider"];
-        if !row["holder"].is_null() && (status.is_null() || status["state"] == "assigned") {
+        let status = row.provider.as_ref();
+        if row.holder.is_some() && status.is_none_or(|status| status.state == "assigned") {
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
@@ -233,22 +238,19 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     }
 }
 
-fn text<'a>(answer: &'a Value, key: &str) -> anyhow::Result<&'a str> {
-    let text = answer[key].as_str();
-    text.with_context(|| format!("the agent's answer has no {key}: is it of another version?"))
+fn holder_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
+    row_of(addresses, address)?.holder.as_deref()
 }
 
-fn holder_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a str> {
-    row_of(addresses, address)?["holder"].as_str()
-}
-
-fn row_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a Value> {
-    addresses.as_array()?.iter().find(|row| row["address"] == address)
+fn row_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
+    addresses.iter().find(|row| row.address == address)
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
     use clap::Parser;
+    use serde_json::json;
     use skep_client::output::Format;
 
     use super::*;
@@ -309,6 +311,7 @@ mod tests {
     fn the_holder_is_found_by_address() {
         let page =
             json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
+        let page: Vec<AddressStatus> = from_json(page);
         assert_eq!(holder_of(&page, "192.0.2.9"), Some("n1"));
         assert_eq!(holder_of(&page, "192.0.2.8"), None);
         assert_eq!(holder_of(&page, "192.0.2.7"), None);

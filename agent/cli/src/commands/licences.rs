@@ -1,7 +1,7 @@
 //! `skep licences`: lists this program's third-party components with their versions, licences and source locations. `build.rs`
 //! generates the list. The full licence texts are in the package.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use skep_client::output::Format;
 
 use super::show;
@@ -9,21 +9,52 @@ use super::show;
 /// Name, version and licence in each line.
 const PARTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 
+#[derive(Serialize)]
+struct Part<'a> {
+    name: &'a str,
+    version: &'a str,
+    licence: &'a str,
+    source: String,
+}
+
 /// # Errors
 /// When the list cannot be printed as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
-    let parts: Vec<Value> = PARTS.lines().filter_map(part).collect();
-    format.print(parts.as_slice(), show::licences)
+    let parts: Vec<Part> = PARTS.lines().filter_map(part).collect();
+    format.print(parts.as_slice(), table)
 }
 
-fn part(line: &str) -> Option<Value> {
+fn part(line: &str) -> Option<Part<'_>> {
     let mut columns = line.split('\t');
     let (name, version, licence) = (columns.next()?, columns.next()?, columns.next()?);
     let source = match name {
         "rust-std" => format!("https://github.com/rust-lang/rust/tree/{version}/library"),
         _ => format!("https://static.crates.io/crates/{name}/{name}-{version}.crate"),
     };
-    Some(json!({"name": name, "version": version, "licence": licence, "source": source}))
+    Some(Part {
+        name,
+        version,
+        licence,
+        source,
+    })
+}
+
+fn table(parts: &[Part]) -> String {
+    let must_offer_source = |part: &&Part| part.licence.contains("GPL-") || part.licence == "MPL-2.0";
+    let named: Vec<&str> = parts
+        .iter()
+        .filter(must_offer_source)
+        .map(|part| part.name)
+        .collect();
+    let rows = parts
+        .iter()
+        .map(|part| [part.name, part.version, part.licence, &part.source]);
+    format!(
+        "Skep itself is under the Apache License 2.0. It contains these parts, unchanged. The MPL and the LGPL give you a right to\n\
+         the source of {}, and to use Skep with a changed version of it.\n\n{}",
+        named.join(", "),
+        show::rows_of(&["PART", "VERSION", "LICENCE", "SOURCE"], rows).unwrap_or_default()
+    )
 }
 
 #[cfg(test)]
@@ -32,11 +63,11 @@ mod tests {
 
     #[test]
     fn parts_of_every_kind_are_there() {
-        let parts: Vec<Value> = PARTS.lines().filter_map(part).collect();
+        let parts: Vec<Part> = PARTS.lines().filter_map(part).collect();
         assert_eq!(parts.len(), PARTS.lines().count());
         let licence = |name: &str| {
-            let part = parts.iter().find(|part| part["name"] == name);
-            part.and_then(|part| part["licence"].as_str())
+            let part = parts.iter().find(|part| part.name == name);
+            part.map(|part| part.licence)
                 .unwrap_or_else(|| panic!("{name} is missing"))
         };
         assert_eq!(licence("gotatun"), "MPL-2.0");
@@ -47,7 +78,7 @@ mod tests {
         assert!(
             parts
                 .iter()
-                .all(|part| part["name"] != "skep-manager" && part["name"] != "syn")
+                .all(|part| part.name != "skep-manager" && part.name != "syn")
         );
     }
 }

@@ -5,14 +5,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
-use skep_client::json::{list, text};
 use skep_client::output::Output;
-use skep_client::{ask, tell};
+use skep_model::api::metrics::{MetricsConfig, MetricsStatus, SetMetrics};
 
-use super::show::joined_words;
-
+const PATH: &str = "/skep/metrics";
 const DEADLINE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -46,22 +42,21 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         None => {}
         Some(MetricsCommand::On { listen, allow }) => {
             let listen = listen.unwrap_or_else(|| skep_orchestrator::metrics::DEFAULT_PORT.to_string());
-            switch(Some(&listen), allow.as_deref()).await?;
+            switch(Some(listen), allow).await?;
         }
         Some(MetricsCommand::Off) => switch(None, None).await?,
     }
-    let answer = ask("metrics").await?;
-    options.output.output.print(&answer, shown)
+    let status: Option<MetricsStatus> = skep_client::get(PATH).await?;
+    options.output.output.print(status.as_ref(), shown)
 }
 
 /// Returns when this node has heard of it.
-async fn switch(listen: Option<&str>, allow: Option<&str>) -> anyhow::Result<()> {
-    let body = json!({"listen": listen, "allow": allow});
-    let wanted = tell(Method::POST, "metrics", Some(&body)).await?;
+async fn switch(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
+    let wanted: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
     let follows = async {
         loop {
-            let now = ask("metrics").await?;
-            if ["listen", "allowed"].iter().all(|key| now[key] == wanted[key]) {
+            let now: Option<MetricsStatus> = skep_client::get(PATH).await?;
+            if now.is_some_and(|now| now.config == wanted) {
                 return anyhow::Ok(());
             }
             tokio::time::sleep(LOOK).await;
@@ -73,21 +68,22 @@ async fn switch(listen: Option<&str>, allow: Option<&str>) -> anyhow::Result<()>
     }
 }
 
-fn shown(answer: &Value) -> String {
-    let Some(listen) = answer["listen"].as_str() else {
+fn shown(status: Option<&MetricsStatus>) -> String {
+    let Some((status, listen)) = status.and_then(|status| Some((status, status.config.listen.as_ref()?)))
+    else {
         return "no node serves metrics: 'skep metrics on' changes that".to_string();
     };
     let port = listen.rsplit(':').next().unwrap_or_default();
     let address = match listen.starts_with("127.") || listen.starts_with("[::1]") {
         true => listen.to_string(),
-        false if text(&answer["address"]).contains(':') => format!("[{}]:{port}", text(&answer["address"])),
-        false => format!("{}:{port}", text(&answer["address"])),
+        false if status.address.contains(':') => format!("[{}]:{port}", status.address),
+        false => format!("{}:{port}", status.address),
     };
     let mut lines = vec![
         format!("every node serves metrics on {listen}"),
         format!("this node:           http://{address}/metrics"),
     ];
-    if answer["is_manager"] == true {
+    if status.is_manager {
         lines.push(format!("the swarm:           http://{address}/metrics/swarm"));
     }
     lines.extend([
@@ -95,27 +91,30 @@ fn shown(answer: &Value) -> String {
         format!("for Prometheus:      http://{address}/targets (http_sd_configs) lists all nodes"),
         format!(
             "who may read:        the swarm itself, and {}",
-            joined_words(list(&answer["allowed"]))
+            status.config.allowed.join(", ")
         ),
     ]);
-    if let Some(error) = answer["error"].as_str().filter(|error| !error.is_empty()) {
-        lines.push(format!("wrong:               {error}"));
+    if !status.error.is_empty() {
+        lines.push(format!("wrong:               {}", status.error));
     }
     lines.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn it_says_where_the_metrics_are() {
-        assert!(shown(&json!({"listen": null})).contains("skep metrics on"));
+        assert!(shown(Some(&from_json(json!({"listen": null})))).contains("skep metrics on"));
         let answer = json!({
             "listen": "0.0.0.0:7946", "address": "192.0.2.1", "is_manager": false, "allowed": ["10.0.0.0/8"],
             "error": "the port is taken",
         });
-        let text = shown(&answer);
+        let text = shown(Some(&from_json(answer)));
         assert!(text.contains("http://192.0.2.1:7946/metrics\n"), "{text}");
         assert!(
             !text.contains("/metrics/swarm") && text.ends_with("the port is taken"),

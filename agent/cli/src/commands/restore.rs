@@ -5,8 +5,8 @@ use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_client::post_slowly;
-use skep_client::restore::{Addresses, manager_address, send};
+use skep_client::restore::{Addresses, send};
+use skep_client::{decode, post_slowly};
 use skep_host::{say, say_error};
 use skep_model::restore::ReconnectRequest;
 use skep_orchestrator::backup::{self, Backup, BackupKey};
@@ -54,10 +54,10 @@ pub async fn reconnect(manager: String, addresses: Addresses) -> anyhow::Result<
         manager,
         addresses: addresses.into(),
     };
-    let answer = post_slowly("reconnect", serde_json::to_vec(&request)?.into()).await?;
+    let answer = post_slowly("/skep/reconnect", serde_json::to_vec(&request)?.into()).await?;
     say!(
         "The manager at {} answers, and knows this node. `skep status` shows when the swarm works again.",
-        manager_address(&answer)?
+        decode::<String>(&answer)?
     );
     Ok(())
 }

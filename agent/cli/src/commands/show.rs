@@ -1,78 +1,86 @@
 //! Prints the tables of `skep ingress ls`, `skep net` and `skep swarm token ls`, or a message if a table is empty. Most values come
 //! from `daemon/page.rs`. `skep status` is in `cli/status.rs`.
 
-use comfy_table::{Table, presets};
+use comfy_table::{Row, Table, presets};
 use serde_json::Value;
 use skep_client::json::{list, text};
 use skep_host::setting::Setting;
+use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Status, ProviderInfo};
+use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
+use skep_model::api::tokens::TokenInfo;
 
-pub fn drops(answer: &Value) -> String {
-    if let Some(error) = answer["error"].as_str() {
-        return error.to_string();
+const NO_ADDRESS: &str = "no ingress address: add one with 'skep ingress address add ADDRESS/PREFIX'";
+
+pub fn drops(response: &Drops) -> String {
+    if let Some(error) = &response.error {
+        return error.clone();
     }
-    let rows = rows_of(
-        &answer["drops"],
-        &["REASON", "PACKETS", "MEANING"],
-        &["reason", "packets", "meaning"],
-    );
-    rows.unwrap_or_else(|| "no packet was dropped".to_string())
+    let rows = response
+        .drops
+        .iter()
+        .map(|row| [row.reason.clone(), row.packets.to_string(), row.meaning.clone()]);
+    rows_of(&["REASON", "PACKETS", "MEANING"], rows).unwrap_or_else(|| "no packet was dropped".to_string())
 }
 
-pub fn flows(answer: &Value) -> String {
-    let rows = rows_of(
-        &answer["tables"],
-        &["TABLE", "USED", "LIMIT", "BYTES"],
-        &["table", "used", "limit", "bytes"],
-    );
-    rows.unwrap_or_else(|| text(&answer["error"]))
+pub fn flows(response: &FlowTables) -> String {
+    let rows = response.tables.iter().map(|row| {
+        [
+            row.table.clone(),
+            row.used.to_string(),
+            row.limit.to_string(),
+            row.bytes.to_string(),
+        ]
+    });
+    let rows = rows_of(&["TABLE", "USED", "LIMIT", "BYTES"], rows);
+    rows.or(response.error.clone()).unwrap_or_default()
 }
 
-pub fn tunnel(answer: &Value) -> String {
-    if let Some(error) = answer["error"].as_str() {
-        return error.to_string();
+pub fn tunnel(response: &Tunnel) -> String {
+    if let Some(Some(error)) = &response.error {
+        return error.clone();
     }
-    if answer["up"] != true {
+    if !response.up {
         return "this node has no encrypted network".to_string();
     }
     let mut facts = table(&[]);
-    for key in list(&answer["keys"]) {
-        facts.add_row(["public key", &text(key)]);
+    for key in &response.keys {
+        facts.add_row(["public key", key]);
     }
-    let peers = rows_of(
-        &answer["peers"],
-        &["HOSTNAME", "ADDRESS", "IN THE TUNNEL"],
-        &["hostname", "address", "tunnel"],
-    );
+    let peers = response.peers.iter().map(|peer| {
+        [
+            peer.hostname.clone(),
+            peer.address.clone(),
+            peer.tunnel.to_string(),
+        ]
+    });
+    let peers = rows_of(&["HOSTNAME", "ADDRESS", "IN THE TUNNEL"], peers);
     peers.map_or_else(|| facts.to_string(), |peers| format!("{facts}\n\n{peers}"))
 }
 
 /// What is encrypted in the swarm.
-pub fn encryption(answer: &Value) -> String {
-    if answer["always"] == true {
+pub fn encryption(response: &Encryption) -> String {
+    if response.always {
         return "every network is encrypted, and so is the routing mesh".to_string();
     }
     let rule = "networks are encrypted if they were made with --opt encrypted";
-    match list(&answer["plain"]) {
+    match response.plain.as_slice() {
         [] => rule.to_string(),
-        plain => format!("{rule}\nnot encrypted: {}", joined_words(plain)),
+        plain => format!("{rule}\nnot encrypted: {}", plain.join(", ")),
     }
 }
 
 /// Join tokens that end.
-pub fn join_tokens(tokens: &Value) -> String {
-    let mut shown = table(&["ID", "ROLE", "USES LEFT", "EXPIRES"]);
-    for row in list(tokens) {
-        shown.add_row([
-            text(&row["id"]),
-            text(&row["role"]),
-            some(&row["uses_left"], "any"),
-            some(&row["expires_at"], "never"),
-        ]);
-    }
-    match list(tokens) {
-        [] => "no join token but those of 'docker swarm join-token'".to_string(),
-        _ => shown.to_string(),
-    }
+pub fn join_tokens(tokens: &[TokenInfo]) -> String {
+    let rows = tokens.iter().map(|token| {
+        [
+            token.id.clone(),
+            token.role.clone(),
+            token.uses_left.map_or("any".to_string(), |uses| uses.to_string()),
+            some(token.expires_at.as_deref(), "never"),
+        ]
+    });
+    rows_of(&["ID", "ROLE", "USES LEFT", "EXPIRES"], rows)
+        .unwrap_or_else(|| "no join token but those of 'docker swarm join-token'".to_string())
 }
 
 pub fn settings(settings: &[Setting]) -> String {
@@ -84,99 +92,73 @@ pub fn settings(settings: &[Setting]) -> String {
     shown.to_string()
 }
 
-pub fn licences(parts: &[Value]) -> String {
-    let must_offer_source =
-        |part: &&Value| text(&part["licence"]).contains("GPL-") || text(&part["licence"]) == "MPL-2.0";
-    let named: Vec<Value> = parts
-        .iter()
-        .filter(must_offer_source)
-        .map(|part| part["name"].clone())
-        .collect();
-    let rows = rows_of(
-        &Value::from(parts),
-        &["PART", "VERSION", "LICENCE", "SOURCE"],
-        &["name", "version", "licence", "source"],
-    );
-    format!(
-        "Skep itself is under the Apache License 2.0. It contains these parts, unchanged. The MPL and the LGPL give you a right to\n\
-         the source of {}, and to use Skep with a changed version of it.\n\n{}",
-        joined_words(&named),
-        rows.unwrap_or_default()
-    )
-}
-
 /// Who holds which address.
-pub fn ingress(addresses: &Value) -> String {
-    let has_provider = list(addresses).iter().any(|row| !row["provider"].is_null());
+pub fn ingress(addresses: &[AddressStatus]) -> String {
+    let has_provider = addresses.iter().any(|row| row.provider.is_some());
     let mut header = vec!["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
     header.extend(has_provider.then_some("PROVIDER"));
-    let mut shown = table(&header);
-    for row in list(addresses) {
-        let holder = some(&row["holder"], "nobody");
-        let previous = some(&row["previous"], "-");
-        let fact = |key: &str| text(&row[key]);
+    let rows = addresses.iter().map(|row| {
         let mut cells = vec![
-            fact("address"),
-            holder,
-            fact("since"),
-            fact("reason"),
-            previous,
-            joined(&row["owners"], "nobody"),
+            row.address.clone(),
+            some(row.holder.as_deref(), "nobody"),
+            row.since.clone().unwrap_or_default(),
+            row.reason.clone().unwrap_or_default(),
+            some(row.previous.as_deref(), "-"),
+            joined(&row.owners, "nobody"),
         ];
-        cells.extend(has_provider.then(|| provider(&row["provider"])));
-        shown.add_row(cells);
-    }
-    or_none(addresses, &shown)
+        cells.extend(has_provider.then(|| provider(row.provider.as_ref())));
+        cells
+    });
+    rows_of(&header, rows).unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
 /// The cloud provider's view of an ingress address.
-pub fn provider(status: &Value) -> String {
-    let state = some(&status["state"], "-");
-    match text(&status["detail"]).as_str() {
-        "" => state,
-        detail => format!("{state}: {detail}"),
+pub fn provider(info: Option<&ProviderInfo>) -> String {
+    match info {
+        None => "-".to_string(),
+        Some(info) if info.detail.is_empty() => info.state.clone(),
+        Some(info) => format!("{}: {}", info.state, info.detail),
     }
 }
 
 /// What was asked for, and who may hold what.
-pub fn ingress_addresses(addresses: &Value) -> String {
-    let mut shown = table(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"]);
-    for row in list(addresses) {
-        shown.add_row([
-            text(&row["address"]),
-            some(&row["interface"], "-"),
-            joined(&row["constraints"], "all"),
-            joined(&row["services"], "all"),
-            joined(&row["owners"], "nobody"),
-        ]);
-    }
-    or_none(addresses, &shown)
+pub fn ingress_addresses(addresses: &[AddressInfo]) -> String {
+    let rows = addresses.iter().map(|row| {
+        [
+            row.address.clone(),
+            some(Some(&row.interface), "-"),
+            joined(&row.constraints, "all"),
+            joined(&row.services, "all"),
+            joined(&row.owners, "nobody"),
+        ]
+    });
+    rows_of(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"], rows)
+        .unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
 /// Who may connect to published ports.
-pub fn allowed(answer: &Value) -> String {
-    let default = joined(&answer["allow"], "all");
-    let services = list(&answer["services"]);
-    if services.is_empty() {
+pub fn allowed(response: &AllowLists) -> String {
+    let default = joined(&response.allow, "all");
+    if response.services.is_empty() {
         return format!("published ports let in: {default}");
     }
     let mut shown = table(&["SERVICE", "LETS IN"]);
-    for row in services {
-        shown.add_row([text(&row["service"]), joined(&row["allow"], "all")]);
+    for row in &response.services {
+        shown.add_row([&row.service, &joined(&row.allow, "all")]);
     }
     shown.add_row(["all others", default.as_str()]);
     shown.to_string()
 }
 
 /// Lists the services that accept IPv6 clients, and those that do not.
-pub fn ingress_ipv6(answer: &Value) -> String {
-    let state = |row: &Value| if row["enabled"] == true { "on" } else { "off" };
+pub fn ingress_ipv6(response: &Ipv6Status) -> String {
+    let state = |enabled| if enabled { "on" } else { "off" };
     let mut shown = table(&["SERVICE", "IPV6"]);
-    for row in list(&answer["services"]) {
-        shown.add_row([text(&row["service"]), state(row).to_string()]);
+    for row in &response.services {
+        shown.add_row([row.service.as_str(), state(row.enabled)]);
     }
-    shown.add_row(["(default)", state(answer)]);
-    if answer["enabled"] != true {
+    shown.add_row(["(default)", state(response.enabled)]);
+    if !response.enabled {
         return shown.to_string();
     }
     format!(
@@ -184,37 +166,20 @@ pub fn ingress_ipv6(answer: &Value) -> String {
     )
 }
 
-fn or_none(addresses: &Value, shown: &Table) -> String {
-    match list(addresses) {
-        [] => "no ingress address: add one with 'skep ingress address add ADDRESS/PREFIX'".to_string(),
-        _ => shown.to_string(),
-    }
+/// Returns `none` for a missing or empty value.
+pub fn some(value: Option<&str>, none: &str) -> String {
+    value.filter(|text| !text.is_empty()).unwrap_or(none).to_string()
 }
 
-fn some(value: &Value, none: &str) -> String {
-    Some(text(value))
-        .filter(|text| !text.is_empty())
-        .unwrap_or(none.to_string())
+pub fn joined(values: &[String], none: &str) -> String {
+    some(Some(&values.join(", ")), none)
 }
 
-fn joined(values: &Value, none: &str) -> String {
-    some(&Value::String(joined_words(list(values))), none)
-}
-
-pub fn joined_words(values: &[Value]) -> String {
-    values.iter().map(text).collect::<Vec<_>>().join(", ")
-}
-
-pub fn rows_of(rows: &Value, header: &[&str], keys: &[&str]) -> Option<String> {
-    let rows = list(rows);
-    if rows.is_empty() {
-        return None;
-    }
+/// Formats a table. Returns `None` if there are no rows.
+pub fn rows_of(header: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> Option<String> {
     let mut table = table(header);
-    for row in rows {
-        table.add_row(keys.iter().map(|key| text(&row[*key])));
-    }
-    Some(table.to_string())
+    table.add_rows(rows);
+    (!table.is_empty()).then(|| table.to_string())
 }
 
 pub fn table(header: &[&str]) -> Table {
@@ -228,35 +193,46 @@ pub fn table(header: &[&str]) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn drops_are_a_table_or_a_sentence() {
-        assert_eq!(drops(&json!({"drops": []})), "no packet was dropped");
+        assert_eq!(drops(&from_json(json!({"drops": []}))), "no packet was dropped");
         let row = json!({"reason": "Land", "packets": 3, "meaning": "packet from an address to itself"});
-        assert!(drops(&json!({"drops": [row]})).contains("address to itself"));
-        assert_eq!(drops(&json!({"drops": [], "error": "not up"})), "not up");
+        assert!(drops(&from_json(json!({"drops": [row]}))).contains("address to itself"));
+        assert_eq!(
+            drops(&from_json(json!({"drops": [], "error": "not up"}))),
+            "not up"
+        );
     }
 
     #[test]
     fn a_tunnel_shows_whom_it_leads_to() {
         let peer = json!({"hostname": "n2", "address": "192.0.2.2", "tunnel": "240.0.0.2"});
-        let shown = tunnel(&json!({"up": true, "error": null, "keys": ["AAAA="], "peers": [peer]}));
+        let shown = tunnel(&from_json(
+            json!({"up": true, "error": null, "keys": ["AAAA="], "peers": [peer]}),
+        ));
         assert!(shown.contains("AAAA=") && shown.contains("240.0.0.2"), "{shown}");
-        assert!(tunnel(&json!({"up": false, "keys": []})).contains("no encrypted network"));
-        assert_eq!(tunnel(&json!({"up": false, "error": "not up"})), "not up");
+        assert!(tunnel(&from_json(json!({"up": false, "keys": []}))).contains("no encrypted network"));
+        assert_eq!(
+            tunnel(&from_json(json!({"up": false, "error": "not up"}))),
+            "not up"
+        );
     }
 
     #[test]
     fn networks_that_are_not_encrypted_are_named() {
-        let shown = encryption(&json!({"always": true, "plain": []}));
+        let shown = encryption(&from_json(json!({"always": true, "plain": []})));
         assert!(shown.contains("every network is encrypted"), "{shown}");
-        let shown = encryption(&json!({"always": false, "plain": ["app"]}));
+        let shown = encryption(&from_json(json!({"always": false, "plain": ["app"]})));
         assert!(shown.ends_with("not encrypted: app"), "{shown}");
         assert_eq!(
-            encryption(&json!({"always": false, "plain": []})).lines().count(),
+            encryption(&from_json(json!({"always": false, "plain": []})))
+                .lines()
+                .count(),
             1
         );
     }
@@ -265,12 +241,15 @@ mod tests {
     fn flow_tables_show_their_limits() {
         let answer =
             json!({"tables": [{"table": "established", "used": 7, "limit": 131_072, "bytes": 22_020_096}]});
-        let shown = flows(&answer);
+        let shown = flows(&from_json(answer));
         assert!(
             shown.contains("established") && shown.contains("131072"),
             "{shown}"
         );
-        assert_eq!(flows(&json!({"tables": [], "error": "not up"})), "not up");
+        assert_eq!(
+            flows(&from_json(json!({"tables": [], "error": "not up"}))),
+            "not up"
+        );
     }
 
     #[test]
@@ -280,7 +259,7 @@ mod tests {
              "previous": "n1", "owners": ["n2", "n3"]},
             {"address": "192.0.2.10", "holder": null, "since": null, "reason": null, "owners": []},
         ]);
-        let lines: Vec<String> = ingress(&held).lines().map(words).collect();
+        let lines: Vec<String> = ingress(&from_json::<Vec<_>>(held)).lines().map(words).collect();
         assert_eq!(lines[0], "ADDRESS HOLDER SINCE REASON PREVIOUS OWNERS");
         assert_eq!(
             lines[1],
@@ -289,19 +268,24 @@ mod tests {
         assert_eq!(lines[2], "192.0.2.10 nobody - nobody");
         let asked = json!([{"address": "192.0.2.9/24", "interface": "eth1", "constraints": ["node.role==worker"],
             "services": [], "owners": ["n1"]}]);
-        let lines: Vec<String> = ingress_addresses(&asked).lines().map(words).collect();
+        let lines: Vec<String> = ingress_addresses(&from_json::<Vec<_>>(asked))
+            .lines()
+            .map(words)
+            .collect();
         assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
-        assert!(ingress(&json!([])).starts_with("no ingress address"));
+        assert!(ingress(&[]).starts_with("no ingress address"));
     }
 
     #[test]
     fn who_may_connect_is_told_for_services_with_a_label() {
-        let shown = allowed(&json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}));
+        let shown = allowed(&from_json(
+            json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}),
+        ));
         assert_eq!(shown, "published ports let in: 10.0.0.0/8, fd00::/8");
         let answer = json!({"allow": ["all"], "services": [
             {"service": "db", "allow": ["10.0.0.0/8"]},
         ]});
-        let lines: Vec<String> = allowed(&answer).lines().map(words).collect();
+        let lines: Vec<String> = allowed(&from_json(answer)).lines().map(words).collect();
         assert_eq!(lines[1], "db 10.0.0.0/8");
         assert_eq!(lines[2], "all others all");
     }

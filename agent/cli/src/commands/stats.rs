@@ -5,13 +5,11 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use anyhow::Context;
-use serde_json::{Value, json};
-use skep_client::ask;
-use skep_client::json::{list, text};
+use serde::Serialize;
 use skep_client::output::Format;
 use skep_host::say;
-use skep_model::{Measure, TaskMeasure};
+use skep_model::Measure;
+use skep_model::api::containers::ContainerInfo;
 
 use super::show::rows_of;
 
@@ -29,38 +27,43 @@ pub struct Options {
 /// By node id.
 type Measures = BTreeMap<String, Measure>;
 
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    node: String,
+    /// The number of processors in use.
+    cpu: Option<f64>,
+    memory: Option<u64>,
+    memory_limit: Option<u64>,
+    received: Option<u64>,
+    sent: Option<u64>,
+    read: Option<u64>,
+    written: Option<u64>,
+}
+
 /// Goes on until it is interrupted, if a person looks.
 ///
 /// # Errors
 /// When the agent cannot be reached, or this node is no manager.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let is_once = options.no_stream || options.output == Format::Json || !std::io::stdout().is_terminal();
-    let mut before = measures().await?;
+    let mut before = skep_client::get("/skep/measures").await?;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let now = measures().await?;
-        let rows = rows(&ask("containers").await?, &before, &now);
-        match options.output {
-            Format::Json => say!("{}", serde_json::to_string_pretty(&rows)?),
-            Format::Table if is_once => say!("{}", table(&rows)),
-            Format::Table => skep_host::say::screen(&table(&rows)),
-        }
+        let now = skep_client::get("/skep/measures").await?;
+        let containers: Vec<ContainerInfo> = skep_client::get("/skep/containers").await?;
+        let rows = rows(&containers, &before, &now);
         if is_once {
-            return Ok(());
+            return options.output.print(rows.as_slice(), table);
         }
+        skep_host::say::screen(&table(&rows));
         before = now;
     }
 }
 
-async fn measures() -> anyhow::Result<Measures> {
-    let answer = ask("measures").await?;
-    serde_json::from_value(answer).context("read the agent's answer")
-}
-
-fn rows(containers: &Value, before: &Measures, now: &Measures) -> Vec<Value> {
-    let rows = list(containers).iter().filter_map(|container| {
-        let name = text(&container["name"]);
-        let (place, task_id) = name.rsplit_once('.')?;
+fn rows(containers: &[ContainerInfo], before: &Measures, now: &Measures) -> Vec<Row> {
+    let rows = containers.iter().filter_map(|container| {
+        let (name, task_id) = container.name.rsplit_once('.')?;
         let (node_id, measure) = now.iter().find(|(_, node)| node.tasks.contains_key(task_id))?;
         let task = measure.tasks.get(task_id)?;
         let earlier = before.get(node_id);
@@ -69,40 +72,34 @@ fn rows(containers: &Value, before: &Measures, now: &Measures) -> Vec<Value> {
             let busy = task.cpu?.checked_sub(earlier.tasks.get(task_id)?.cpu?)?;
             Some(busy as f64 / seconds as f64)
         });
-        Some(row(place, &text(&container["node"]), cpu, task))
+        Some(Row {
+            name: name.to_string(),
+            node: container.node.clone().unwrap_or_default(),
+            cpu,
+            memory: task.memory,
+            memory_limit: task.memory_limit,
+            received: task.received,
+            sent: task.sent,
+            read: task.read,
+            written: task.written,
+        })
     });
     rows.collect()
 }
 
-/// `cpu`: processors in use.
-fn row(name: &str, node: &str, cpu: Option<f64>, task: &TaskMeasure) -> Value {
-    json!({
-        "name": name,
-        "node": node,
-        "cpu": cpu,
-        "memory": task.memory,
-        "memory_limit": task.memory_limit,
-        "received": task.received,
-        "sent": task.sent,
-        "read": task.read,
-        "written": task.written,
-    })
-}
-
-fn table(rows: &[Value]) -> String {
-    let shown = rows.iter().map(|row| {
-        let size = |key: &str| row[key].as_u64().map_or("-".to_string(), bytes);
-        let limit = row["memory_limit"]
-            .as_u64()
-            .map(|limit| format!(" / {}", bytes(limit)));
-        json!({
-            "name": row["name"],
-            "node": row["node"],
-            "cpu": row["cpu"].as_f64().map_or("-".to_string(), |cpu| format!("{:.1} %", 100.0 * cpu)),
-            "memory": size("memory") + &limit.unwrap_or_default(),
-            "net": format!("{} / {}", size("received"), size("sent")),
-            "block": format!("{} / {}", size("read"), size("written")),
-        })
+fn table(rows: &[Row]) -> String {
+    let size = |count: Option<u64>| count.map_or("-".to_string(), bytes);
+    let rows = rows.iter().map(|row| {
+        let limit = row.memory_limit.map(|limit| format!(" / {}", bytes(limit)));
+        [
+            row.name.clone(),
+            row.node.clone(),
+            row.cpu
+                .map_or("-".to_string(), |cpu| format!("{:.1} %", 100.0 * cpu)),
+            size(row.memory) + &limit.unwrap_or_default(),
+            format!("{} / {}", size(row.received), size(row.sent)),
+            format!("{} / {}", size(row.read), size(row.written)),
+        ]
     });
     let header = [
         "NAME",
@@ -112,9 +109,7 @@ fn table(rows: &[Value]) -> String {
         "RECEIVED / SENT",
         "READ / WRITTEN",
     ];
-    let keys = ["name", "node", "cpu", "memory", "net", "block"];
-    let shown = rows_of(&Value::from(shown.collect::<Vec<_>>()), &header, &keys);
-    shown.unwrap_or_else(|| "no task runs".to_string())
+    rows_of(&header, rows).unwrap_or_else(|| "no task runs".to_string())
 }
 
 pub(super) fn bytes(count: u64) -> String {
@@ -135,6 +130,10 @@ pub(super) fn bytes(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+    use skep_model::TaskMeasure;
+
     use super::*;
 
     fn measures(at: i64, cpu: u64) -> Measures {
@@ -154,7 +153,11 @@ mod tests {
     #[test]
     fn cpu_is_what_was_used_since_the_last_look() {
         let containers = json!([{"name": "web.1.id", "node": "n1"}, {"name": "web.2.other", "node": "n2"}]);
-        let rows = rows(&containers, &measures(0, 100), &measures(1000, 350));
+        let rows = rows(
+            &from_json::<Vec<_>>(containers),
+            &measures(0, 100),
+            &measures(1000, 350),
+        );
         assert_eq!(rows.len(), 1);
         let shown = table(&rows);
         assert!(

@@ -4,16 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_client::ask;
-use skep_client::json::text;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, in_swarm_mode};
 use skep_host::say;
 use skep_migrate::forwarding::{self, wrong_side};
-use skep_orchestrator::finding::Finding;
-use skep_orchestrator::overview::{Count, Overview};
+use skep_model::api::finding::Finding;
+use skep_model::api::status::{Count, Status, SwarmStatus};
 
 use super::show::{rows_of, table};
 
@@ -35,17 +32,14 @@ pub struct Options {
 /// # Errors
 /// When the agent cannot be reached.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let answer = match ask("status").await {
-        Ok(answer) => answer,
+    let status: Status = match skep_client::get("/skep/status").await {
+        Ok(status) => status,
         Err(error) => return Err(why(error, options.docker_socket.as_deref()).await),
     };
-    let text = match options.output {
-        Format::Json => serde_json::to_string_pretty(&answer)?,
-        Format::Table if options.all => format!("{}\n\n{}", screen(&answer, usize::MAX)?, details(&answer)),
-        Format::Table => screen(&answer, LINES)?,
-    };
-    say!("{text}");
-    Ok(())
+    options.output.print(&status, |status| match options.all {
+        true => format!("{}\n\n{}", screen(status, usize::MAX), details(status)),
+        false => screen(status, LINES),
+    })
 }
 
 /// The agent serves no API beside an Engine that is in Swarm mode. Whoever asks should read that before anything else.
@@ -68,10 +62,10 @@ async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
 }
 
 /// In at most so many lines of a terminal.
-fn screen(answer: &Value, limit: usize) -> serde_json::Result<String> {
-    let findings: Vec<Finding> = serde_json::from_value(answer["findings"].clone())?;
-    let facts = facts(answer)?;
-    let mut lines = vec![head(answer, findings.first())];
+fn screen(status: &Status, limit: usize) -> String {
+    let findings = &status.findings;
+    let facts = facts(status);
+    let mut lines = vec![head(status, findings.first())];
     lines.extend(findings.first().and_then(fix));
     let used: usize = lines.iter().chain(&facts).map(|line| rows(line)).sum();
     // An empty line, and the one that counts what is left out.
@@ -90,18 +84,18 @@ fn screen(answer: &Value, limit: usize) -> serde_json::Result<String> {
     }
     lines.push(String::new());
     lines.extend(facts);
-    Ok(lines.join("\n"))
+    lines.join("\n")
 }
 
 fn rows(line: &str) -> usize {
     line.chars().count().div_ceil(WIDTH).max(1)
 }
 
-fn head(answer: &Value, worst: Option<&Finding>) -> String {
-    let health = match answer["swarm"]["state"].as_str() {
-        Some("inactive") => "not in a swarm",
-        Some("starting") => "starting",
-        _ => answer["health"].as_str().unwrap_or_default(),
+fn head(status: &Status, worst: Option<&Finding>) -> String {
+    let health = match status.swarm {
+        SwarmStatus::Inactive => "not in a swarm",
+        SwarmStatus::Starting => "starting",
+        _ => &status.health,
     };
     match worst {
         Some(finding) => format!("{health}: {}", finding.text),
@@ -113,94 +107,96 @@ fn fix(finding: &Finding) -> Option<String> {
     (!finding.remedy.is_empty()).then(|| format!("    fix: {}", finding.remedy))
 }
 
-fn facts(answer: &Value) -> serde_json::Result<Vec<String>> {
-    let swarm = &answer["swarm"];
-    let overview: Option<Overview> = serde_json::from_value(answer["overview"].clone())?;
+fn facts(status: &Status) -> Vec<String> {
+    let member = status.swarm.member();
     let mut facts = table(&[]);
-    let name = if swarm["hostname"].is_null() {
-        &swarm["node_id"]
-    } else {
-        &swarm["hostname"]
-    };
-    if !name.is_null() {
-        let words = [text(name), text(&swarm["role"]), text(&swarm["address"])];
-        let words: Vec<String> = words.into_iter().filter(|word| !word.is_empty()).collect();
+    if let Some(member) = member {
+        let name = member.hostname.as_ref().unwrap_or(&member.node_id);
+        let mut words = vec![name.as_str(), &member.role, &member.address];
+        words.retain(|word| !word.is_empty());
         facts.add_row(["this node", &words.join(", ")]);
+    } else if let Some(node_id) = status.swarm.node_id() {
+        facts.add_row(["this node", node_id]);
     }
     let of = |count: Count, what: &str| format!("{} of {} {what}", count.good, count.all);
-    if let Some(overview) = overview {
-        let leader = &swarm["leader_name"];
-        let leads = leader
-            .as_str()
-            .map(|name| format!(", {name} leads"))
-            .unwrap_or_default();
+    if let Some(overview) = status.overview {
+        let leader = member.and_then(|member| member.leader_name.as_ref());
+        let leads = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
         facts.add_row(["managers", &format!("{}{leads}", of(overview.managers, "answer"))]);
         facts.add_row(["nodes", &of(overview.nodes, "ready")]);
         facts.add_row(["services", &of(overview.services, "complete")]);
         facts.add_row(["tasks", &of(overview.tasks, "running")]);
-    } else if let Some(nodes) = swarm["nodes"].as_array() {
-        let nodes = Count::of(nodes, |node| node["ready"] == true);
+    } else if let Some(member) = member {
+        let nodes = Count::of(&member.nodes, |node| node.ready);
         facts.add_row(["nodes", &of(nodes, "ready")]);
     }
-    if swarm["state"] == "inactive" {
+    if matches!(status.swarm, SwarmStatus::Inactive) {
         facts.add_row(["to begin", "docker swarm init, or docker swarm join"]);
     }
-    let mut versions = format!("Skep {}", text(&answer["version"]));
-    if let Some(level) = swarm["level"].as_u64() {
+    let mut versions = format!("Skep {}", status.version);
+    if let Some(level) = member.and_then(|member| member.level) {
         versions.push_str(&format!(" at feature level {level}"));
     }
-    if let Some(engine) = answer["engine"]["version"].as_str() {
+    if let Some(engine) = &status.engine.version {
         versions.push_str(&format!(", Docker {engine}"));
     }
     facts.add_row(["versions", &versions]);
-    let lines = facts.lines().map(|line| line.trim_end().to_string());
-    Ok(lines.collect())
+    facts.lines().map(|line| line.trim_end().to_string()).collect()
 }
 
 /// What few people look for.
-fn details(answer: &Value) -> String {
-    let swarm = &answer["swarm"];
-    let mut facts = table(&[]);
-    let rows: [(&str, &Value); 6] = [
-        ("swarm", &swarm["cluster_id"]),
-        ("node", &swarm["node_id"]),
-        ("leader", &swarm["leader"]),
-        ("session with", &swarm["session"]["manager"]),
-        ("assignments", &swarm["assignments"]["index"]),
-        ("tables", &swarm["network"]["applied"]),
+fn details(status: &Status) -> String {
+    let Some(member) = status.swarm.member() else {
+        let node = status.swarm.node_id().map(|node_id| ["node", node_id]);
+        return rows_of(&[], node).unwrap_or_default();
+    };
+    let applied = member.network.applied.map(|index| index.to_string());
+    let facts = [
+        ["swarm", &member.cluster_id],
+        ["node", &member.node_id],
+        ["leader", member.leader.as_deref().unwrap_or_default()],
+        [
+            "session with",
+            member.session.manager.as_deref().unwrap_or_default(),
+        ],
+        ["assignments", &member.assignments.index.to_string()],
+        ["tables", &applied.unwrap_or_default()],
     ];
-    for (name, value) in rows {
-        if !text(value).is_empty() {
-            facts.add_row([name, &text(value)]);
-        }
-    }
-    let nodes = rows_of(
-        &swarm["nodes"],
-        &["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"],
-        &["id", "hostname", "address", "index", "ready"],
-    );
-    let tasks = rows_of(
-        &swarm["tasks"],
-        &["ID", "NAME", "DESIRED", "STATE", "ERROR"],
-        &["id", "name", "desired", "state", "error"],
-    );
-    let parts = [Some(facts.to_string()), nodes, tasks];
+    let nodes = member.nodes.iter().map(|node| {
+        [
+            node.id.clone(),
+            node.hostname.clone(),
+            node.address.clone(),
+            node.index.to_string(),
+            node.ready.to_string(),
+        ]
+    });
+    let tasks = member
+        .tasks
+        .iter()
+        .map(|task| [&task.id, &task.name, &task.desired, &task.state, &task.error]);
+    let parts = [
+        rows_of(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
+        rows_of(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
+        rows_of(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
+    ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-    use skep_orchestrator::finding::health;
+    use crate::commands::from_json;
+    use serde_json::{Value, json};
+    use skep_model::api::finding::health;
 
     use super::*;
 
-    fn answer(findings: &[Finding]) -> Value {
+    fn answer(findings: &[Finding]) -> Status {
         let nodes: Vec<Value> = (0..100)
             .map(|n| json!({"id": n.to_string(), "ready": true}))
             .collect();
         let count = json!({"good": 100, "all": 100});
-        json!({
+        from_json(json!({
             "version": "0.2.0",
             "engine": {"version": "28.0.1", "live_restore": true},
             "health": health(findings),
@@ -208,12 +204,12 @@ mod tests {
             "overview": {"nodes": count, "managers": {"good": 3, "all": 3}, "services": count, "tasks": count},
             "swarm": {"state": "active", "role": "manager", "hostname": "n1", "node_id": "id1", "address": "192.0.2.1",
                 "leader_name": "n2", "level": 2, "nodes": nodes},
-        })
+        }))
     }
 
     #[test]
     fn a_healthy_swarm_is_a_word_and_some_facts() {
-        let shown = screen(&answer(&[]), LINES).unwrap();
+        let shown = screen(&answer(&[]), LINES);
         let lines: Vec<String> = shown
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -238,19 +234,19 @@ mod tests {
             .map(|n| Finding::error("service", format!("service {n}: {long}"), "docker service ps"))
             .collect();
         let answer = answer(&findings);
-        let shown = screen(&answer, LINES).unwrap();
+        let shown = screen(&answer, LINES);
         assert!(shown.starts_with("failing: service 0: the reason"), "{shown}");
         assert!(shown.contains("\nand 47 more: skep status --all\n"), "{shown}");
         assert!(shown.lines().map(rows).sum::<usize>() <= LINES, "{shown}");
-        let all = screen(&answer, usize::MAX).unwrap();
+        let all = screen(&answer, usize::MAX);
         assert!(all.contains("also: service 49"), "{all}");
         assert!(details(&answer).lines().count() > 100);
     }
 
     #[test]
     fn a_node_without_a_swarm_is_told_how_to_begin() {
-        let answer = json!({"findings": [], "health": "healthy", "swarm": {"state": "inactive"}});
-        let shown = screen(&answer, LINES).unwrap();
+        let answer = from_json(json!({"findings": [], "health": "healthy", "swarm": {"state": "inactive"}}));
+        let shown = screen(&answer, LINES);
         assert!(
             shown.starts_with("not in a swarm\n") && shown.contains("docker swarm init"),
             "{shown}"

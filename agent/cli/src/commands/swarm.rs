@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Subcommand, ValueEnum};
-use hyper::Method;
-use serde_json::json;
-use skep_client::{ask, tell};
+use serde::de::IgnoredAny;
 use skep_host::{say, say_error};
+use skep_model::api::net::{Encryption, SetEncryption, Tunnel};
 
 use super::token::{self, TokenCommand};
 use super::{restore, show};
@@ -59,15 +58,18 @@ pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
 }
 
 async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()> {
-    let page = "swarm/encrypt";
-    let answer = match which {
-        None => ask(page).await?,
+    let page = "/skep/swarm/encrypt";
+    let answer: Encryption = match which {
+        None => skep_client::get(page).await?,
         Some(Which::Always) if allow_public => {
             bail!("--allow-public has no effect if all networks are encrypted")
         }
         Some(which) => {
-            let body = json!({"always": which == Which::Always, "allow_public": allow_public});
-            let answer = tell(Method::POST, page, Some(&body)).await?;
+            let body = SetEncryption {
+                always: which == Which::Always,
+                allow_public,
+            };
+            let answer = skep_client::post(page, &body).await?;
             if which == Which::Always {
                 say_error!(
                     "nodes now reach each other by UDP 7947 and 7948, which must be open between them"
@@ -77,7 +79,7 @@ async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()>
         }
     };
     say!("{}", show::encryption(&answer));
-    if answer["allow_public"] == true {
+    if answer.allow_public {
         say!("unencrypted traffic between public addresses is accepted");
     }
     Ok(())
@@ -88,13 +90,10 @@ async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()>
 /// # Errors
 /// When there is no key in use, or other nodes do not take the new one.
 pub async fn rekey() -> anyhow::Result<()> {
-    tell(Method::POST, "net/rekey", None).await?;
+    skep_client::post_empty::<IgnoredAny>("/skep/net/rekey").await?;
     say_error!("new keys are made; the old ones go when every node uses the new ones, in about ten seconds");
     let replaced = async {
-        while ask("net/tunnel").await?["keys"]
-            .as_array()
-            .is_some_and(|keys| keys.len() > 1)
-        {
+        while skep_client::get::<Tunnel>("/skep/net/tunnel").await?.keys.len() > 1 {
             tokio::time::sleep(LOOK).await;
         }
         anyhow::Ok(())

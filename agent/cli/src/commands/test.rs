@@ -11,18 +11,20 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::future::join_all;
-use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use skep_client::get;
 use skep_client::json::{list, text};
-use skep_client::request;
 use skep_docker::engine::own_image;
 use skep_host::{say, say_error};
+use skep_model::Availability;
 use skep_orchestrator::network::ingress_ipv6;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
 use self::shown::{ClientAddress, Entry, Results, shown};
+use super::objects::{Node, Task};
 
 /// Until all containers have said what they found.
 const DEADLINE: Duration = Duration::from_secs(40);
@@ -87,39 +89,32 @@ async fn network(egress: Option<String>) -> anyhow::Result<()> {
     }
 }
 
-async fn get(path: &str) -> anyhow::Result<Value> {
-    let answer = request(Method::GET, path, None).await?;
-    serde_json::from_slice(&answer).with_context(|| format!("read the answer to {path}"))
-}
-
 async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
-    request(Method::POST, path, Some(body)).await.map(|_| ())
+    skep_client::post::<IgnoredAny>(path, body).await.map(drop)
 }
 
 async fn test(egress: Option<String>) -> anyhow::Result<Results> {
-    let nodes = get("/nodes").await?;
-    let ready =
-        |node: &&Value| node["Status"]["State"] == "ready" && node["Spec"]["Availability"] == "active";
-    let nodes: Vec<&Value> = list(&nodes).iter().filter(ready).collect();
-    let name = |node: &Value| text(&node["Description"]["Hostname"]);
+    let mut nodes: Vec<Node> = get("/nodes").await?;
+    nodes.retain(|node| node.status.state == "ready" && node.spec.availability() == Availability::Active);
+    let name = |node: &Node| node.description.hostname.clone();
     let mut results = Results {
-        nodes: nodes.iter().map(|node| name(node)).collect(),
+        nodes: nodes.iter().map(name).collect(),
         has_egress_target: egress.is_some(),
         ..Results::default()
     };
-    let own = text(&get("/info").await?["Swarm"]["NodeAddr"]);
+    let own = text(&get::<Value>("/info").await?["Swarm"]["NodeAddr"]);
     let own: IpAddr = own
         .parse()
         .with_context(|| format!("read this node's address {own:?}"))?;
     say_error!("starting containers on {} nodes", nodes.len());
     start(PLAIN, json!({}), own.is_ipv6(), nodes.len(), &[]).await?;
-    let service = get(&format!("/services/{PLAIN}")).await?;
+    let service: Value = get(&format!("/services/{PLAIN}")).await?;
     let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
     let port = port
         .and_then(|port| u16::try_from(port).ok())
         .context("the test has no published port")?;
     let entries = nodes.iter().filter_map(|node| {
-        let address: IpAddr = node["Status"]["Addr"].as_str()?.parse().ok()?;
+        let address: IpAddr = node.status.addr.parse().ok()?;
         Some((name(node), SocketAddr::new(address, port)))
     });
     // Of two nodes, at least one is not the container's own.
@@ -177,11 +172,10 @@ async fn start(
 async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
     let began = Instant::now();
     loop {
-        let nodes = get("/nodes").await?;
-        let notes = list(&nodes).iter().map(|node| {
-            let name = text(&node["Description"]["Hostname"]);
-            (name, text(&node["Status"]["Message"]))
-        });
+        let nodes: Vec<Node> = get("/nodes").await?;
+        let notes = nodes
+            .into_iter()
+            .map(|node| (node.description.hostname, node.status.message));
         let notes: BTreeMap<String, String> = notes.filter(|(_, note)| !note.is_empty()).collect();
         if !notes.is_empty() || began.elapsed() > REASONS {
             return Ok(notes);
@@ -247,7 +241,7 @@ fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
 async fn found() -> anyhow::Result<Vec<Found>> {
     let mut found = Vec::new();
     for service in [PLAIN, ENCRYPTED] {
-        let log = request(Method::GET, &format!("/services/{service}/logs?stdout=1"), None).await?;
+        let log = skep_client::get_bytes(&format!("/services/{service}/logs?stdout=1")).await?;
         found.extend(
             lines(&log)
                 .iter()
@@ -270,27 +264,29 @@ fn lines(mut log: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Which container has which address, and why some have not started.
-async fn read_tasks(results: &mut Results, nodes: &[&Value]) -> anyhow::Result<()> {
+async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()> {
     let names: BTreeMap<String, String> = nodes
         .iter()
-        .map(|node| (text(&node["ID"]), text(&node["Description"]["Hostname"])))
+        .map(|node| (node.id.clone(), node.description.hostname.clone()))
         .collect();
     for service in [PLAIN, ENCRYPTED] {
-        let tasks = get(&format!(
+        let tasks: Vec<Task> = get(&format!(
             "/tasks?filters=%7B%22service%22%3A%5B%22{service}%22%5D%7D"
         ))
         .await?;
-        for task in list(&tasks) {
-            let Some(node) = names.get(&text(&task["NodeID"])) else {
+        for task in tasks {
+            let Some(node) = names.get(&task.node_id) else {
                 continue;
             };
-            let error = text(&task["Status"]["Err"]);
+            let error = task.status.err;
             if !error.is_empty() {
                 results.unstarted.insert(node.clone(), error);
             }
-            let networks = list(&task["NetworksAttachments"]).iter();
-            let addresses = networks.flat_map(|network| list(&network["Addresses"]));
-            for address in addresses.filter_map(Value::as_str) {
+            for address in task
+                .networks_attachments
+                .iter()
+                .flat_map(|network| &network.addresses)
+            {
                 let bare = address.split('/').next().unwrap_or(address);
                 results.addresses.insert(bare.to_string(), node.clone());
             }
@@ -305,13 +301,13 @@ async fn remove() -> anyhow::Result<()> {
     loop {
         let mut left = Vec::new();
         for (kind, path) in [("service", "services"), ("network", "networks")] {
-            let there = get(&format!("/{path}")).await?;
+            let there: Value = get(&format!("/{path}")).await?;
             let named = |name: &str| {
                 let mut names = list(&there).iter();
                 names.any(|one| one["Name"] == name || one["Spec"]["Name"] == name)
             };
             for name in [PLAIN, ENCRYPTED].into_iter().filter(|name| named(name)) {
-                if let Err(error) = request(Method::DELETE, &format!("/{path}/{name}"), None).await {
+                if let Err(error) = skep_client::delete::<IgnoredAny>(&format!("/{path}/{name}")).await {
                     left.push(format!("{kind} {name}: {error:#}"));
                 }
             }

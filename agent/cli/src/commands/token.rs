@@ -2,15 +2,15 @@
 //! (`--uses`). `control/src/api/join_tokens.rs` validates the values.
 
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use skep_client::escape;
 use skep_client::output::Output;
-use skep_client::{ask, escape, tell};
 use skep_host::say;
+use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 
 use super::show;
 
-const PAGE: &str = "swarm/tokens";
+const PAGE: &str = "/skep/swarm/tokens";
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -41,15 +41,15 @@ pub struct Limits {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
     match command {
-        TokenCommand::Worker(limits) => create("worker", &limits).await,
-        TokenCommand::Manager(limits) => create("manager", &limits).await,
+        TokenCommand::Worker(limits) => create("worker", limits).await,
+        TokenCommand::Manager(limits) => create("manager", limits).await,
         TokenCommand::Ls(output) => {
-            let tokens = ask(PAGE).await?;
-            output.output.print(&tokens, show::join_tokens)
+            let tokens: Vec<TokenInfo> = skep_client::get(PAGE).await?;
+            output.output.print(tokens.as_slice(), show::join_tokens)
         }
         TokenCommand::Rm { ids } => {
             for id in ids {
-                tell(Method::DELETE, &format!("{PAGE}/{}", escape(&id)), None).await?;
+                skep_client::delete::<IgnoredAny>(&format!("{PAGE}/{}", escape(&id))).await?;
                 say!("{id}");
             }
             Ok(())
@@ -57,32 +57,38 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn create(role: &str, limits: &Limits) -> anyhow::Result<()> {
-    let body = json!({"role": role, "uses": limits.uses, "expires": limits.expires});
-    let made = tell(Method::POST, PAGE, Some(&body)).await?;
+async fn create(role: &str, limits: Limits) -> anyhow::Result<()> {
+    let body = CreateToken {
+        role: role.to_string(),
+        uses: limits.uses,
+        expires: limits.expires,
+    };
+    let made = skep_client::post(PAGE, &body).await?;
     say!("{}", instructions(role, &made));
     Ok(())
 }
 
 /// In the words of `docker swarm join-token`.
-fn instructions(role: &str, made: &Value) -> String {
-    let fact = |key: &str| made[key].as_str().unwrap_or_default();
+fn instructions(role: &str, made: &TokenCreated) -> String {
     format!(
         "To add a {role} to this swarm, run the following command:\n\n    docker swarm join --token {} {}\n",
-        fact("token"),
-        fact("address")
+        made.token,
+        made.address.as_deref().unwrap_or_default()
     )
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn the_command_can_be_copied() {
         let made = json!({"id": "t", "token": "SWMTKN-1-a-b", "address": "192.0.2.1:2377"});
         assert!(
-            instructions("worker", &made)
+            instructions("worker", &from_json(made))
                 .contains("\n    docker swarm join --token SWMTKN-1-a-b 192.0.2.1:2377\n")
         );
     }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use hyper::Method;
-use serde_json::{Value, json};
-use skep_client::json::text;
-use skep_client::{escape, tell};
+use serde::de::IgnoredAny;
+use skep_client::escape;
 use skep_host::{say, say_error};
+use skep_model::api::ui::{SetUi, UiLink, UiStatus};
 use tokio::time::{Instant, sleep};
 
 /// How long the page may take to come up.
@@ -59,15 +58,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             print(&link, &options.link);
         }
         Some(UiCommand::Off) => {
-            tell(Method::POST, "ui", Some(&json!({}))).await?;
+            skep_client::post::<IgnoredAny>("/skep/ui", &SetUi::default()).await?;
             say!("the live page is off");
         }
         Some(UiCommand::On {
             listen,
             allow_changes,
         }) => {
-            let body = json!({"listen": listen.unwrap_or_default(), "allow_changes": allow_changes});
-            tell(Method::POST, "ui", Some(&body)).await?;
+            let body = SetUi {
+                listen: Some(listen.unwrap_or_default()),
+                allow_changes,
+            };
+            skep_client::post::<IgnoredAny>("/skep/ui", &body).await?;
             served().await?;
             say!("every manager serves the live page: 'skep ui' prints a link to it");
         }
@@ -75,19 +77,19 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn link(time: &str, can_change: bool) -> anyhow::Result<Value> {
+async fn link(time: &str, can_change: bool) -> anyhow::Result<UiLink> {
     let kind = if can_change { "change" } else { "read" };
-    tell(Method::POST, &format!("ui/link/{}/{kind}", escape(time)), None).await
+    skep_client::post_empty(&format!("/skep/ui/link/{}/{kind}", escape(time))).await
 }
 
 /// Waits until this node does. What keeps it from that is an error.
 async fn served() -> anyhow::Result<()> {
     let end = Instant::now() + START;
     loop {
-        let stand = skep_client::ask("ui").await?;
-        match (&stand["problem"], stand["is_served"].as_bool()) {
+        let status: UiStatus = skep_client::get("/skep/ui").await?;
+        match (status.problem, status.is_served) {
             (_, Some(true)) => return Ok(()),
-            (Value::String(problem), _) => bail!("{problem}"),
+            (Some(problem), _) => bail!("{problem}"),
             _ if Instant::now() > end => bail!("this node does not serve the page yet: see 'skep status'"),
             _ => sleep(LOOK).await,
         }
@@ -95,25 +97,25 @@ async fn served() -> anyhow::Result<()> {
 }
 
 /// Only the link goes to the standard output, so that scripts can use it.
-fn print(link: &Value, asked: &Link) {
-    say!("{}", text(&link["link"]));
+fn print(link: &UiLink, asked: &Link) {
+    say!("{}", link.link);
     say_error!("\n{}", hints(link, asked));
 }
 
-fn hints(link: &Value, asked: &Link) -> String {
-    let (listen, node) = (text(&link["listen"]), text(&link["node"]));
+fn hints(link: &UiLink, asked: &Link) -> String {
+    let UiLink { listen, node, .. } = link;
     let port = listen.rsplit(':').next().unwrap_or_default();
     let right = match asked.allow_changes {
         true => "Whoever has it can scale and update services.",
         false => "It is for reading only.",
     };
-    let tunnel = match link["is_local"].as_bool() {
-        Some(true) => format!(
+    let tunnel = match link.is_local {
+        true => format!(
             "\nThe page is served on this host only. To open it elsewhere, first run this there:\n\n    ssh -N -L {port}:{listen} {node}\n"
         ),
-        _ => String::new(),
+        false => String::new(),
     };
-    let certificate = match link["fingerprint"].as_str() {
+    let certificate = match &link.fingerprint {
         Some(fingerprint) => format!(
             "\nThe browser will say that it does not know the certificate. Accept it if its SHA-256 fingerprint is\n{fingerprint}"
         ),
@@ -127,6 +129,9 @@ fn hints(link: &Value, asked: &Link) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -136,14 +141,17 @@ mod tests {
             allow_changes: false,
         };
         let link = |is_local| json!({"listen": "127.0.0.1:2378", "node": "192.0.2.1", "is_local": is_local, "fingerprint": "AB:CD"});
-        let shown = hints(&link(true), &asked);
+        let shown = hints(&from_json(link(true)), &asked);
         assert!(
             shown.contains("\n    ssh -N -L 2378:127.0.0.1:2378 192.0.2.1\n"),
             "{shown}"
         );
         assert!(shown.contains("for 8h. It is for reading only.") && shown.ends_with("\nAB:CD"));
-        assert!(!hints(&link(false), &asked).contains("ssh"));
-        let known = hints(&json!({"fingerprint": null, "is_local": false}), &asked);
+        assert!(!hints(&from_json(link(false)), &asked).contains("ssh"));
+        let known = hints(
+            &from_json(json!({"fingerprint": null, "is_local": false})),
+            &asked,
+        );
         assert!(!known.contains("fingerprint"), "{known}");
     }
 }

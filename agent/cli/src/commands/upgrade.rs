@@ -2,10 +2,8 @@
 //! `control/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::Value;
-use skep_client::{ask, tell};
 use skep_host::say;
+use skep_model::api::upgrade::UpgradeStatus;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -19,30 +17,32 @@ pub enum UpgradeCommand {
 /// When the agent cannot be reached, this node is no manager, or a node holds the level back.
 pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
     let answer = match command {
-        UpgradeCommand::Status => ask("upgrade").await?,
-        UpgradeCommand::Finish => tell(Method::POST, "upgrade/finish", None).await?,
+        UpgradeCommand::Status => skep_client::get("/skep/upgrade").await?,
+        UpgradeCommand::Finish => skep_client::post_empty("/skep/upgrade/finish").await?,
     };
     say!("{}", shown(&answer));
     Ok(())
 }
 
-fn shown(answer: &Value) -> String {
-    let (level, common) = (&answer["level"], &answer["common"]);
-    let newest = |node: &&Value| node["knows"].as_u64() > level.as_u64();
-    let nodes = answer["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-    let ahead = nodes.iter().filter(newest).count();
+fn shown(status: &UpgradeStatus) -> String {
+    let UpgradeStatus {
+        level,
+        common,
+        due,
+        nodes,
+    } = status;
     let works = format!("the swarm is at feature level {level}");
-    if common.as_u64() > level.as_u64() {
-        let due = answer["due"].as_str().unwrap_or("a week from now");
+    if common > level {
+        let due = due.as_deref().unwrap_or("a week from now");
         return format!(
             "{works}; every node knows level {common}: 'skep upgrade finish' takes it, else it is taken at {due}"
         );
     }
-    if ahead == 0 {
+    if nodes.iter().all(|node| node.knows <= *level) {
         return format!("{works}, the newest that its nodes know");
     }
-    let behind = nodes.iter().filter(|node| !newest(node));
-    let names: Vec<&str> = behind.filter_map(|node| node["node"].as_str()).collect();
+    let behind = nodes.iter().filter(|node| node.knows <= *level);
+    let names: Vec<&str> = behind.map(|node| node.node.as_str()).collect();
     format!(
         "{works}; a later level needs a newer version of Skep on: {}",
         names.join(", ")
@@ -51,6 +51,7 @@ fn shown(answer: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
     use serde_json::json;
 
     use super::*;
@@ -58,13 +59,15 @@ mod tests {
     #[test]
     fn what_holds_a_level_back_is_named() {
         let answer = |common: u32, second: u32| {
-            json!({"level": 1, "common": common, "due": "2026-12-29T00:00:00Z", "nodes": [
-                {"node": "n1", "knows": 2}, {"node": "n2", "knows": second},
-            ]})
+            from_json(
+                json!({"level": 1, "common": common, "due": "2026-12-29T00:00:00Z", "nodes": [
+                    {"node": "n1", "knows": 2}, {"node": "n2", "knows": second},
+                ]}),
+            )
         };
         assert!(shown(&answer(1, 1)).ends_with("on: n2"));
         assert!(shown(&answer(2, 2)).contains("every node knows level 2"));
         let same = json!({"level": 1, "common": 1, "nodes": [{"node": "n1", "knows": 1}]});
-        assert!(shown(&same).ends_with("the newest that its nodes know"));
+        assert!(shown(&from_json(same)).ends_with("the newest that its nodes know"));
     }
 }

@@ -13,19 +13,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use hyper::Method;
-use serde_json::{Value, json};
-use skep_client::json::{list, text};
+use serde_json::Value;
+use skep_client::escape;
 use skep_client::output::Output;
-use skep_client::{ask, escape, tell};
 use skep_host::logging::{self, Log};
 use skep_host::say;
+use skep_model::api::volumes::{ReplicationInfo, VolumeInfo, VolumeList, VolumeRemoved};
 use skep_model::{SECOND, VolumeJobKind};
 use skep_volume::backups::worker;
 use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
-use super::show::rows_of;
+use super::show::{joined, rows_of};
 use super::stats::bytes;
 
 #[derive(Debug, Subcommand)]
@@ -128,21 +127,23 @@ pub enum VolumeCommand {
 pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {
-            let volumes = ask("volumes").await?;
+            let volumes = skep_client::get("/skep/volumes").await?;
             output.output.print(volumes, table)?;
         }
         VolumeCommand::Inspect { volume } => {
-            let found = ask(&format!("volumes/{}", escape(&volume))).await?;
+            let found: Value = skep_client::get(&format!("/skep/volumes/{}", escape(&volume))).await?;
             say!("{}", serde_json::to_string_pretty(&found)?);
         }
         VolumeCommand::Rm { volume, node } => {
             let at = node.map(|node| format!("?node={}", escape(&node)));
-            let path = format!("volumes/{}{}", escape(&volume), at.unwrap_or_default());
-            let removed = tell(Method::DELETE, &path, None).await?;
-            say!("{volume} was removed from {}", text(&removed["node"]));
+            let path = format!("/skep/volumes/{}{}", escape(&volume), at.unwrap_or_default());
+            let VolumeRemoved { node } = skep_client::delete(&path).await?;
+            say!("{volume} was removed from {node}");
         }
         VolumeCommand::Move(options) => moving::start(options).await?,
-        VolumeCommand::Moves(output) => output.output.print(moving::all().await?, render::moves)?,
+        VolumeCommand::Moves(output) => output
+            .output
+            .print_unsorted(moving::all().await?, render::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
             // A job that cannot be cancelled must not keep the moves from ending.
@@ -165,7 +166,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Backup(which) => backups::save(which).await?,
         VolumeCommand::Backups { volume, output } => output
             .output
-            .print(backups::all(volume.as_deref()).await?, backups::shown)?,
+            .print_unsorted(backups::all(volume.as_deref()).await?, backups::shown)?,
         VolumeCommand::Restore {
             which,
             choice,
@@ -174,7 +175,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         } => backups::restore(which, choice, only, yes).await?,
         VolumeCommand::Test { which, choice } => backups::test(which, choice).await?,
         VolumeCommand::Prune => jobs::run(VolumeJobKind::Prune, None, jobs::Origin::default(), false).await?,
-        VolumeCommand::Jobs(output) => output.output.print(jobs::all().await?, jobs::shown)?,
+        VolumeCommand::Jobs(output) => output.output.print_unsorted(jobs::all().await?, jobs::shown)?,
         VolumeCommand::Work => worker::run().await?,
         VolumeCommand::Transfer(log) => {
             logging::begin(&log)?;
@@ -185,64 +186,72 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             freezer_files,
         } => freezer::guard(Duration::from_millis(milliseconds), &freezer_files).await?,
         VolumeCommand::Forget { volume } => {
-            let path = format!("volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
-            let forgotten = tell(Method::DELETE, &path, None).await?;
-            say!(
-                "new services no longer look for {volume} on {}",
-                text(&forgotten["node"])
-            );
+            let path = format!("/skep/volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
+            let VolumeRemoved { node } = skep_client::delete(&path).await?;
+            say!("new services no longer look for {volume} on {node}");
         }
     }
     Ok(())
 }
 
-fn notes(row: &Value) -> Vec<String> {
-    let moving = match (row["moving_to"].as_str(), row["failed_precondition"].as_str()) {
+fn notes(row: &VolumeInfo) -> Vec<String> {
+    let moving = match (&row.moving_to, &row.failed_precondition) {
         (Some(node), _) => Some(format!("moving to {node}")),
-        (None, reason) => reason.map(|reason| format!("cannot move: {reason}")),
+        (None, reason) => reason.as_ref().map(|reason| format!("cannot move: {reason}")),
     };
-    let saving = match (row["not_covered"].as_str(), row["backup_error"].as_str()) {
-        _ if row["is_retained"] == true => {
-            Some("data that a move, a fail-over or a restore has retained".to_string())
-        }
+    let saving = match (&row.not_covered, &row.backup_error) {
+        _ if row.is_retained => Some("data that a move, a fail-over or a restore has retained".to_string()),
         (Some(reason), _) => Some(format!("no backups: {reason}")),
-        (None, error) => error.map(|error| format!("the last backup failed: {error}")),
+        (None, error) => error
+            .as_ref()
+            .map(|error| format!("the last backup failed: {error}")),
     };
-    let (copy, seconds) = (&row["copy"], |key: &str| row["copy"][key].as_i64().unwrap_or(0));
-    let copying = match (copy["trouble"].as_str(), copy["at"].is_null()) {
-        (Some(reason), true) => Some(format!("no copy: {reason}")),
-        (Some(reason), false) => Some(reason.to_string()),
-        (None, _) => replication::slowness(seconds("every"), seconds("real_interval")),
-    };
+    let copying = row.copy.as_ref().and_then(replication_note);
     moving.into_iter().chain(copying).chain(saving).collect()
 }
 
-fn table(mut response: Value) -> String {
-    for row in response["volumes"].as_array_mut().into_iter().flatten() {
-        let services: Vec<String> = list(&row["services"]).iter().map(text).collect();
-        row["services"] = json!(if services.is_empty() {
-            "-".to_string()
-        } else {
-            services.join(", ")
-        });
-        row["size"] = json!(row["bytes"].as_u64().map_or("-".to_string(), bytes));
-        let age = |at: i64| format!("{} ago", replication::since(at.saturating_mul(SECOND)));
-        let on_node = |at: i64| format!("{} on {}", age(at), text(&row["copy"]["node"]));
-        let copied = row["copy"]["at"].as_i64().map_or("-".to_string(), on_node);
-        row["copied"] = json!(copied);
-        row["backup"] = json!(row["backup_at"].as_i64().map_or("-".to_string(), age));
-        row["note"] = json!(notes(row).join("; "));
+fn replication_note(info: &ReplicationInfo) -> Option<String> {
+    match info {
+        ReplicationInfo::NoStandby { trouble } => Some(format!("no copy: {trouble}")),
+        ReplicationInfo::Standby {
+            at,
+            every,
+            real_interval,
+            trouble,
+            ..
+        } => match trouble {
+            Some(trouble) if at.is_none() => Some(format!("no copy: {trouble}")),
+            Some(trouble) => Some(trouble.clone()),
+            None => replication::slowness(*every, *real_interval),
+        },
     }
+}
+
+fn table(response: VolumeList) -> String {
+    let age = |at: i64| format!("{} ago", replication::since(at.saturating_mul(SECOND)));
+    let rows = response.volumes.iter().map(|row| {
+        let copied = match &row.copy {
+            Some(ReplicationInfo::Standby {
+                node, at: Some(at), ..
+            }) => format!("{} on {node}", age(*at)),
+            _ => "-".to_string(),
+        };
+        [
+            row.node.clone(),
+            row.name.clone(),
+            row.driver.clone().unwrap_or_default(),
+            row.bytes.map_or("-".to_string(), bytes),
+            joined(&row.services, "-"),
+            copied,
+            row.backup_at.map_or("-".to_string(), age),
+            notes(row).join("; "),
+        ]
+    });
     let header = [
         "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "COPY", "BACKUP", "NOTE",
     ];
-    let keys = [
-        "node", "name", "driver", "size", "services", "copied", "backup", "note",
-    ];
-    let shown = rows_of(&response["volumes"], &header, &keys);
-    let shown = shown.unwrap_or_else(|| "no node has a volume".to_string());
-    let silent: Vec<String> = list(&response["silent"]).iter().map(text).collect();
-    match silent.as_slice() {
+    let shown = rows_of(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
+    match response.silent.as_slice() {
         [] => shown,
         silent => format!("{shown}\n\nno answer from {}", silent.join(", ")),
     }
@@ -250,18 +259,21 @@ fn table(mut response: Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn who_uses_a_volume_and_who_is_silent() {
         let volume = json!({"node": "n1", "name": "data", "driver": "local", "created": "2026", "services": ["db", "web"]});
-        let shown = table(json!({"volumes": [volume], "silent": ["n3"]}));
+        let shown = table(from_json(json!({"volumes": [volume], "silent": ["n3"]})));
         assert!(
             shown.contains("db, web") && shown.ends_with("no answer from n3"),
             "{shown}"
         );
         assert_eq!(
-            table(json!({"volumes": [], "silent": []})),
+            table(from_json(json!({"volumes": [], "silent": []}))),
             "no node has a volume"
         );
     }

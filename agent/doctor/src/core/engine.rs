@@ -3,7 +3,7 @@
 
 use skep_docker::engine::EngineInfo;
 use skep_docker::socket::hosts::{AROUND_REMEDY, Listening, around};
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 
 /// The oldest version that Skep works with.
 const OLDEST: (u32, u32) = (20, 10);

@@ -4,9 +4,9 @@
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
+use skep_model::api::finding::Finding;
 use skep_network::core::fixed::RESOLVER;
 use skep_network::core::links::HOST_NAME;
-use skep_orchestrator::finding::Finding;
 
 use super::opening::{self, Keeper};
 use super::packets::{Action, Fit, Packet, Table, dropped_by};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use skep_host::core::disk_space::Room;
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 
 /// With less room than this, the next image may not fit.
 const LEAST_BYTES: u64 = 1 << 30;

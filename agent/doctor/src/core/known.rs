@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 
 /// The facts that the running agent reports to the doctor.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come
 //! first, and a cause is listed before the faults that it causes.
 
-use skep_orchestrator::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, Severity};
 
 /// Faults that cause others, the first cause first.
 const CAUSES: [&str; 7] = [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skep_host::io::systemd::property;
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 use tokio::time::timeout;
 
 const UNIT: &str = "skep-backup.service";

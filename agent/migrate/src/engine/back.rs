@@ -34,7 +34,11 @@ const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// When this host is no manager of Skep, or the swarm has no leader.
 pub async fn skep_state() -> anyhow::Result<Backup> {
     let key = BackupKey::new(rand::random());
-    let sealed = post_slowly("backup/own-key", json!({"key": key.text()}).to_string().into()).await?;
+    let sealed = post_slowly(
+        "/skep/backup/own-key",
+        json!({"key": key.text()}).to_string().into(),
+    )
+    .await?;
     Ok(Backup::open(&sealed, &key, level::NEWEST)?)
 }
 

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_client::request;
 use skep_host::docker_socket::of_engine;
 use skep_host::say;
 use skep_model::{Availability, ServiceSpec};
@@ -77,7 +76,7 @@ pub async fn skep(swarm: &Backup) -> anyhow::Result<()> {
         let mut node = progress::get(&path).await?;
         node["Spec"]["Availability"] = json!("drain");
         let path = format!("{path}/update?version={}", node["Version"]["Index"]);
-        request(Method::POST, &path, Some(&node["Spec"])).await
+        skep_client::post::<IgnoredAny>(&path, &node["Spec"]).await
     };
     retry(UPDATE_TIMEOUT, update).await.context("drain this node")?;
     wait_until_stopped(swarm.state.services.values().map(|service| &service.spec)).await

@@ -5,12 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use anyhow::Context;
-use hyper::Method;
 use jiff::Timestamp;
 use serde_json::Value;
 use skep_client::json::{list, text};
-use skep_client::request;
 use skep_host::say;
 use skep_model::TaskState;
 use skep_orchestrator::awaited;
@@ -18,8 +15,7 @@ use skep_orchestrator::awaited;
 use crate::core::old::{OldSwarm, OldTask};
 
 pub async fn get(path: &str) -> anyhow::Result<Value> {
-    let answer = request(Method::GET, path, None).await?;
-    serde_json::from_slice(&answer).context("read the agent's answer")
+    skep_client::get(path).await
 }
 
 /// How much a swarm has.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use skep_client::post_path_slowly;
+use skep_client::post_slowly;
 use skep_client::prompt::confirm;
 use skep_client::restore::Addresses;
 use skep_common::disk;
@@ -47,7 +47,7 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
             .post("/swarm/leave?force=true", &Value::Null, None)
             .await?;
     } else if is_member(&progress::get("/info").await?) {
-        post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
+        post_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     say!(
         "This host is in no swarm. Its volumes and images are protected from pruning until `skep migrate release`."

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use skep_client::post_path_slowly;
+use skep_client::post_slowly;
 use skep_client::prompt::confirm;
 use skep_docker::engine::Engine;
 use skep_docker::socket::switch;
@@ -219,7 +219,7 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
 pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<()> {
     if is_in_skep {
         say!("leaving Skep's swarm");
-        post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
+        post_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     switch::release().await?;
     switch::end_live_restore().await?;

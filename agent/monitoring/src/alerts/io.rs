@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
-use serde::Serialize;
 use skep_host::io::http_client::{self, WebError};
+use skep_model::api::alerts::WebhookResponse;
 use tokio::time::timeout;
 
 use crate::alerts::core::message::Message;
@@ -39,16 +39,9 @@ fn colon(text: &str) -> String {
     }
 }
 
-/// What a server said that took a message.
-#[derive(Clone, Debug, Serialize)]
-pub struct Taken {
-    pub status: u16,
-    pub text: String,
-}
-
 /// # Errors
 /// If the server cannot be reached, or answers anything but success.
-pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostError> {
+pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
     // A new client each time: months may pass between two alerts.
     let client = http_client::client(None)?.build().map_err(WebError::from)?;
     let mut request = client.post(&webhook.url).header(CONTENT_TYPE, "application/json");
@@ -63,7 +56,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostErr
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let text = told(&String::from_utf8_lossy(&body), webhook);
     match status.is_success() {
-        true => Ok(Taken {
+        true => Ok(WebhookResponse {
             status: status.as_u16(),
             text,
         }),

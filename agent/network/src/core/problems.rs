@@ -1,6 +1,6 @@
 //! Faults of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as `network-problem`.
 
-use skep_orchestrator::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, Severity};
 
 /// The remedy for problems that only the agent can fix, or that the agent's log explains in more detail.
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";

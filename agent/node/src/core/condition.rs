@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_manager::{NodeStatus, Reachability};
+use skep_model::api::finding::Finding;
 use skep_model::{NodeDescription, ProviderReport, TunnelKey};
-use skep_orchestrator::finding::Finding;
 
 /// A part of the node that can have problems. `Status.Message` in `docker node inspect` names the problems in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

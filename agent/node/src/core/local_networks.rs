@@ -3,8 +3,8 @@
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::Items;
+use skep_model::api::finding::Finding;
 use skep_orchestrator::address::{is_exact, overlap, overlap_text};
-use skep_orchestrator::finding::Finding;
 
 /// A router may have a million routes; the managers are told only this many networks, the largest ones.
 const MOST: usize = 200;

@@ -12,13 +12,20 @@ use skep_api::{
 use skep_common::blocking::in_place;
 use skep_manager::state_dir::kept;
 use skep_manager::{Manager, UnlockKey};
+use skep_model::api::finding::Finding;
+use skep_model::api::ingress::IngressStatus;
+use skep_model::api::status::Status;
+use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::ReconnectRequest;
 use skep_model::restore::RestoreRequest;
-use skep_model::{Flow, Items};
+use skep_model::{Flow, Items, Measure};
+use skep_monitoring::measure::measure;
 use skep_network::core::host_ports::PortRecord;
 use skep_network::core::ports::protocol_name;
-use skep_orchestrator::finding::Finding;
+use skep_orchestrator::network::zones::Answering;
 use skep_orchestrator::sockets::Sockets;
+use skep_volume::local::inventory;
+use skep_volume::local::store::Store;
 use skep_volume::requests;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
@@ -171,6 +178,31 @@ impl NodeDaemon for Daemon {
 
     fn sockets(&self) -> Sockets {
         self.common.sockets()
+    }
+
+    async fn status(&self) -> Status {
+        page::status(self).await
+    }
+
+    fn ingress(&self) -> IngressStatus {
+        page::ingress(self)
+    }
+
+    async fn measure(&self) -> Option<Measure> {
+        let node = self.view().map(|view| view.monitoring());
+        Some(measure(&self.common.monitoring(), node.as_ref()).await)
+    }
+
+    async fn dns_status(&self) -> Option<Answering> {
+        self.network()?.answering().await.ok()
+    }
+
+    async fn inventory(&self, names: &str) -> Option<InventoryResponse> {
+        let store = Store {
+            engine: self.common.engine.clone(),
+            state_dir: self.common.state_dir.clone(),
+        };
+        Some(inventory::page(&store, names).await)
     }
 
     async fn page(&self, path: &str) -> Option<serde_json::Value> {

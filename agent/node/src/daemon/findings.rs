@@ -14,10 +14,10 @@ use skep_host::core::own_addresses::is_here;
 use skep_host::io::system;
 use skep_manager::ControlError;
 use skep_manager::state_dir::kept;
+use skep_model::api::finding::Finding;
 use skep_network::core::problems::Problem;
 use skep_network::core::reach::words::data_path_port;
 use skep_network::core::{paths, tunnel};
-use skep_orchestrator::finding::Finding;
 
 use super::{Daemon, State, reach};
 use crate::common::{Common, View};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use skep_acme::core::shown as certificates;
 use skep_acme::core::shown::certificates;
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
@@ -19,17 +20,26 @@ use skep_doctor::io::engine::silence;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_failover::io::clock::monotonic;
 use skep_host::causes::chain;
+use skep_host::setting::ConfigResponse;
 use skep_manager::state_dir::kept;
+use skep_model::api::Fallible;
+use skep_model::api::alerts::AlertTest;
+use skep_model::api::finding::{Finding, health};
+use skep_model::api::ingress::IngressStatus;
+use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, Tunnel, TunnelPeer};
+use skep_model::api::status::{
+    AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
+    Status, SwarmStatus, TaskSummary,
+};
+use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::{Flow, TaskState};
-use skep_monitoring::measure::{disks, measure};
+use skep_monitoring::measure::disks;
 use skep_monitoring::{alerts, faults, metrics};
 use skep_network::floating_ip::core::shown::shown;
+use skep_network::gateway::core::tally;
 use skep_orchestrator::clock;
 use skep_orchestrator::faults::disk_is_full;
-use skep_orchestrator::finding::{Finding, health};
-use skep_orchestrator::overview::{Overview, overview};
-use skep_volume::local::inventory;
-use skep_volume::local::store::Store;
+use skep_orchestrator::overview::overview;
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
@@ -44,50 +54,34 @@ pub const NO_MANAGER: &str = "this node is not a manager: run this command on on
 
 /// `None` = no such page.
 pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
-    match path.trim_matches('/') {
-        "status" => {
-            connected(daemon).await;
-            Some(status(daemon).await)
-        }
+    Some(match path.trim_matches('/') {
         "findings" => {
             connected(daemon).await;
             let mut known = findings::known(daemon);
             add_faults(daemon, &mut known.findings).await;
-            Some(json!(known))
+            json!(known)
         }
-        "measure" => {
-            let node = daemon.view().map(|view| view.monitoring());
-            Some(json!(measure(&daemon.common.monitoring(), node.as_ref()).await))
-        }
-        "progress" => Some(match daemon.view() {
+        "progress" => match daemon.view() {
             Some(view) => progress::page(&view).await,
             None => Value::Null,
-        }),
-        "net/drops" => Some(drops(daemon).await),
-        "net/flows" => Some(flows(daemon).await),
-        "net/tunnel" => Some(tunnel(daemon)),
-        "ingress" => Some(ingress(daemon)),
-        "dns/answering" => answering(daemon).await,
-        "alert" => Some(alerts(daemon).await),
-        "gateway/certificates" => Some(gateway_certificates(daemon)),
-        "gateway/stats" => Some(gateway_stats(daemon)),
-        "metrics" => Some(json!(
+        },
+        "net/drops" => json!(drops(daemon).await),
+        "net/flows" => json!(flows(daemon).await),
+        "net/tunnel" => json!(tunnel(daemon)),
+        "alert" => json!(alerts(daemon).await),
+        "gateway/certificates" => json!(gateway_certificates(daemon)),
+        "gateway/stats" => json!(gateway_stats(daemon)),
+        "metrics" => json!(
             daemon
                 .view()
                 .map(|view| metrics::shown(&view.monitoring(), view.problem(Part::Metrics)))
-                .unwrap_or_default()
-        )),
-        "ui" => Some(ui(daemon).await),
-        path if path.starts_with("inventory/") => {
-            let store = Store {
-                engine: daemon.common.engine.clone(),
-                state_dir: daemon.common.state_dir.clone(),
-            };
-            Some(inventory::page(&store, &path["inventory/".len()..]).await)
-        }
-        "config" => Some(json!({"settings": daemon.common.settings})),
-        _ => None,
-    }
+        ),
+        "ui" => json!(ui(daemon).await),
+        "config" => json!(ConfigResponse {
+            settings: daemon.common.settings.to_vec()
+        }),
+        _ => return None,
+    })
 }
 
 /// Waits, soon after a start, until this node's manager can tell who leads and who answers. Nobody is to take a restart for a fault.
@@ -107,8 +101,8 @@ async fn connected(daemon: &Daemon) {
 pub async fn order(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
     match path.trim_matches('/') {
         "net/rekey" => Some(rekey(daemon).await),
-        "alert/test" => Some(test_alert(daemon).await),
-        path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await),
+        "alert/test" => Some(test_alert(daemon).await.map(|test| json!(test))),
+        path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await.map(|link| json!(link))),
         "shutdown" => {
             daemon.common.is_going_down.send_replace(true);
             Some(Ok(json!({})))
@@ -117,19 +111,23 @@ pub async fn order(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError
     }
 }
 
-async fn ui(daemon: &Daemon) -> Value {
+async fn ui(daemon: &Daemon) -> UiStatus {
+    let unknown = |problem| UiStatus {
+        is_served: None,
+        problem: Some(problem),
+    };
     let Some(manager) = daemon.manager() else {
-        return json!({"problem": NO_MANAGER});
+        return unknown(NO_MANAGER.to_string());
     };
     if let Err(error) = manager.barrier().await {
-        return json!({"problem": chain(&error)});
+        return unknown(chain(&error));
     }
     let state = manager.state().borrow().clone();
     controller::shown(&state, &daemon.common.ui.borrow())
 }
 
 /// `ui/link/8h/read`, or `change`.
-async fn ui_link(daemon: &Daemon, path: &str) -> Result<Value, ApiError> {
+async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     let view = daemon.member_view()?;
     let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
     let mut words = path.split('/').skip(2);
@@ -160,9 +158,9 @@ pub async fn talk(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>
     flows.map_err(|error| errors::error(503, chain(&error)))
 }
 
-fn tunnel(daemon: &Daemon) -> Value {
+fn tunnel(daemon: &Daemon) -> Tunnel {
     let Some(view) = daemon.view() else {
-        return json!({"up": false, "keys": [], "peers": []});
+        return Tunnel::default();
     };
     let network = view.network();
     let state = network
@@ -171,15 +169,19 @@ fn tunnel(daemon: &Daemon) -> Value {
     let items = view.desired.borrow().items.clone();
     let peers = items.peers.values().filter_map(|peer| {
         let way = state.ways.get(&peer.index)?.last()?;
-        Some(json!({"hostname": peer.hostname, "address": peer.underlay, "tunnel": way}))
+        Some(TunnelPeer {
+            hostname: peer.hostname.clone(),
+            address: peer.underlay.clone(),
+            tunnel: *way,
+        })
     });
     let keys = state.keys.iter().map(|key| STANDARD.encode(&key.public_key));
-    json!({
-        "up": state.up,
-        "error": state.problem,
-        "keys": keys.collect::<Vec<_>>(),
-        "peers": peers.collect::<Vec<_>>(),
-    })
+    Tunnel {
+        up: state.up,
+        error: Some(state.problem.clone()),
+        keys: keys.collect(),
+        peers: peers.collect(),
+    }
 }
 
 /// Adds the faults of this node's backup and disks. A manager also adds the faults of the swarm, and returns its numbers.
@@ -204,41 +206,49 @@ async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overvie
     Some(overview(&state, &facts.answering))
 }
 
-async fn status(daemon: &Daemon) -> Value {
+pub async fn status(daemon: &Daemon) -> Status {
+    connected(daemon).await;
     let mut found = findings::findings(daemon);
     let engine = match daemon.common.engine.info().await {
         Ok(info) => {
             found.extend(engine::judge(&info, false));
-            json!({"version": info.description.engine_version, "live_restore": info.live_restore})
+            EngineStatus {
+                version: Some(info.description.engine_version),
+                live_restore: Some(info.live_restore),
+                error: None,
+            }
         }
         Err(failure) => {
             // Without systemd's answer, the Engine's own has to do.
             let silence = silence(daemon.common.engine.socket()).await.unwrap_or_default();
             found.push(engine::silent(&chain(&failure), &silence));
-            json!({"error": chain(&failure)})
+            EngineStatus {
+                error: Some(chain(&failure)),
+                ..EngineStatus::default()
+            }
         }
     };
     let overview = add_faults(daemon, &mut found).await;
     let found = report::ordered(found, &[]);
     let state = daemon.state.borrow().clone();
-    let membership = match &state {
-        State::Starting => json!({"state": "starting"}),
-        State::Inactive => json!({"state": "inactive"}),
-        State::Locked(node_id) => json!({"state": "locked", "node_id": node_id}),
-        State::Pending(failure) | State::Leaving(failure) => json!({"state": "pending", "error": failure}),
-        State::Broken(failure, _) => json!({"state": "broken", "error": failure}),
-        State::Member(view) => member(view),
+    let swarm = match state {
+        State::Starting => SwarmStatus::Starting,
+        State::Inactive => SwarmStatus::Inactive,
+        State::Locked(node_id) => SwarmStatus::Locked { node_id },
+        State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
+        State::Broken(error, _) => SwarmStatus::Broken { error },
+        State::Member(view) => SwarmStatus::Active(Box::new(member(&view))),
     };
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "health": health(&found),
-        "findings": found,
-        "overview": overview,
-        "engine": engine,
-        "swarm": membership,
-        "damaged_files": findings::damaged_files(&daemon.common),
-        "kept_stores": in_place(|| kept(&daemon.common.state_dir)),
-    })
+    Status {
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        health: health(&found).to_string(),
+        findings: found,
+        overview,
+        engine,
+        swarm,
+        damaged_files: findings::damaged_files(&daemon.common),
+        kept_stores: in_place(|| kept(&daemon.common.state_dir)),
+    }
 }
 
 fn hostname(view: &View) -> Option<String> {
@@ -246,7 +256,7 @@ fn hostname(view: &View) -> Option<String> {
     Some(desired.items.peers.get(&view.node_id)?.hostname.clone())
 }
 
-fn member(view: &View) -> Value {
+fn member(view: &View) -> MemberStatus {
     let desired = view.desired.borrow().clone();
     let link = view.link.borrow().clone();
     let network = view.network();
@@ -261,38 +271,51 @@ fn member(view: &View) -> Value {
         .into_iter()
         .filter(|finding| finding.id != "clock");
     problems.extend(findings.map(|finding| finding.line()));
-    let peers = desired.items.peers.values().map(
-        |p| json!({"id": p.node_id, "hostname": p.hostname, "address": p.underlay, "index": p.index, "ready": p.ready}),
-    );
-    json!({
-        "state": "active",
-        "role": if manager.is_some() || duty.is_starting { "manager" } else { "worker" },
-        "role_error": duty.error,
-        "storage_error": view.problem(Part::Storage).unwrap_or_default(),
-        "node_id": view.node_id,
-        "hostname": hostname(view),
-        "cluster_id": view.cluster_id,
-        "address": view.address,
-        "manager_error": halted,
-        "manager_notice": manager.as_ref().and_then(|m| m.notice()),
-        "level": desired.items.swarm.as_ref().map(|swarm| swarm.level),
-        "clock": desired.items.swarm.as_ref().and_then(|swarm| clock::text(swarm.clock_ahead_s)),
-        "leader": leader.as_ref().map(|leader| leader.address.clone()),
-        "leader_name": leader.and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
-        "session": {"manager": link.manager, "error": link.last_error},
-        "managers": managers(view).into_iter().map(|(_, address)| address).collect::<Vec<_>>(),
-        "assignments": {"index": desired.index, "complete": desired.complete, "items": desired.items.len()},
-        "network": {
-            "applied": network.as_ref().map(|n| *n.applied().borrow()),
-            "error": view.problem(Part::NetworkStart).unwrap_or_default(),
-            "problems": problems,
+    let peers = desired.items.peers.values().map(|peer| PeerSummary {
+        id: peer.node_id.clone(),
+        hostname: peer.hostname.clone(),
+        address: peer.underlay.clone(),
+        index: peer.index,
+        ready: peer.ready,
+    });
+    let is_manager = manager.is_some() || duty.is_starting;
+    let swarm = desired.items.swarm.as_ref();
+    MemberStatus {
+        role: if is_manager { "manager" } else { "worker" }.to_string(),
+        role_error: duty.error,
+        storage_error: view.problem(Part::Storage).unwrap_or_default(),
+        node_id: view.node_id.clone(),
+        hostname: hostname(view),
+        cluster_id: view.cluster_id.clone(),
+        address: view.address.clone(),
+        manager_error: halted,
+        manager_notice: manager.as_ref().and_then(|m| m.notice()),
+        level: swarm.map(|swarm| swarm.level),
+        clock: swarm.and_then(|swarm| clock::text(swarm.clock_ahead_s)),
+        leader: leader.as_ref().map(|leader| leader.address.clone()),
+        leader_name: leader
+            .and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
+        session: SessionStatus {
+            manager: link.manager,
+            error: link.last_error,
         },
-        "nodes": peers.collect::<Vec<_>>(),
-        "tasks": tasks(view),
-    })
+        managers: managers(view).into_iter().map(|(_, address)| address).collect(),
+        assignments: AssignmentStatus {
+            index: desired.index,
+            complete: desired.complete,
+            items: desired.items.len(),
+        },
+        network: NetworkStatus {
+            applied: network.as_ref().map(|n| *n.applied().borrow()),
+            error: view.problem(Part::NetworkStart).unwrap_or_default(),
+            problems,
+        },
+        nodes: peers.collect(),
+        tasks: tasks(view),
+    }
 }
 
-fn tasks(view: &View) -> Vec<Value> {
+fn tasks(view: &View) -> Vec<TaskSummary> {
     let desired = view.desired.borrow().clone();
     let statuses = view.statuses.borrow().clone();
     let name = |state: i32| {
@@ -303,90 +326,108 @@ fn tasks(view: &View) -> Vec<Value> {
     let row = |task: &skep_model::TaskItem| {
         let said = statuses.get(&task.id);
         let state = said.map_or(0, |s| s.state).max(task.observed_state);
-        json!({
-            "id": task.id,
-            "name": format!("{}.{}", task.service.name, task.place(&view.node_id)),
-            "desired": name(task.desired_state),
-            "state": name(state),
-            "error": said.map(|s| s.err.clone()).unwrap_or_default(),
-        })
+        TaskSummary {
+            id: task.id.clone(),
+            name: format!("{}.{}", task.service.name, task.place(&view.node_id)),
+            desired: name(task.desired_state),
+            state: name(state),
+            error: said.map(|s| s.err.clone()).unwrap_or_default(),
+        }
     };
     desired.items.tasks.values().map(row).collect()
 }
 
-fn ingress(daemon: &Daemon) -> Value {
+pub fn ingress(daemon: &Daemon) -> IngressStatus {
     let Some(view) = daemon.view() else {
-        return json!({"addresses": []});
+        return IngressStatus::default();
     };
     let items = view.desired.borrow().items.clone();
     let network = view.network();
     let (local_ingress, held) = network
         .map(|network| (network.local_ingress(), network.held().borrow().clone()))
         .unwrap_or_default();
-    json!({"addresses": shown(&items, &local_ingress.homes, &held)})
-}
-
-/// Whether this node can answer, or does, for the swarm's DNS zones. `None`: its network is not up.
-async fn answering(daemon: &Daemon) -> Option<Value> {
-    let network = daemon.network()?;
-    Some(json!(network.answering().await.ok()?))
-}
-
-async fn alerts(daemon: &Daemon) -> Value {
-    let Some(manager) = daemon.manager() else {
-        return json!({"error": NO_MANAGER});
-    };
-    match alerts::list(&manager, daemon.common.clock.now_s()).await {
-        Ok(shown) => json!(shown),
-        Err(error) => json!({"error": chain(&error)}),
+    IngressStatus {
+        addresses: shown(&items, &local_ingress.homes, &held),
     }
 }
 
-async fn test_alert(daemon: &Daemon) -> Result<Value, ApiError> {
+async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::shown::Shown> {
+    let Some(manager) = daemon.manager() else {
+        return Fallible::error(NO_MANAGER);
+    };
+    match alerts::list(&manager, daemon.common.clock.now_s()).await {
+        Ok(shown) => Fallible::Ok(shown),
+        Err(error) => Fallible::error(chain(&error)),
+    }
+}
+
+async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
     let view = daemon.view();
     let manager = view.as_ref().and_then(|view| Some((view, view.manager()?)));
     let (view, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
     alerts::send_test(&manager, &view.node_id).await
 }
 
-fn gateway_certificates(daemon: &Daemon) -> Value {
+fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::Shown> {
     let Some(manager) = daemon.manager() else {
-        return json!({"error": NO_MANAGER});
+        return Fallible::error(NO_MANAGER);
     };
     let state = manager.state().borrow().clone();
-    json!(certificates(&state, daemon.common.clock.now_s()))
+    Fallible::Ok(certificates(&state, daemon.common.clock.now_s()))
 }
 
-fn gateway_stats(daemon: &Daemon) -> Value {
+fn gateway_stats(daemon: &Daemon) -> Fallible<Vec<tally::Row>> {
     match (daemon.network(), monotonic()) {
-        (Some(network), Ok(now)) => json!(network.requests().borrow().rows(now)),
-        (None, _) => json!({"error": NOT_UP}),
-        (_, Err(error)) => json!({"error": format!("cannot read the clock: {error}")}),
+        (Some(network), Ok(now)) => Fallible::Ok(network.requests().borrow().rows(now)),
+        (None, _) => Fallible::error(NOT_UP),
+        (_, Err(error)) => Fallible::error(format!("cannot read the clock: {error}")),
     }
 }
 
-async fn drops(daemon: &Daemon) -> Value {
+async fn drops(daemon: &Daemon) -> Drops {
+    let failed = |error| Drops {
+        drops: Vec::new(),
+        error: Some(error),
+    };
     let Some(network) = daemon.network() else {
-        return json!({"drops": [], "error": NOT_UP});
+        return failed(NOT_UP.to_string());
+    };
+    let row = |(reason, packets): (DropReason, u64)| DropCount {
+        reason: format!("{reason:?}"),
+        packets,
+        meaning: reason.text().to_string(),
     };
     match network.drops().await {
-        Ok(drops) => {
-            let row = |(reason, packets): (DropReason, u64)| json!({"reason": format!("{reason:?}"), "packets": packets, "meaning": reason.text()});
-            json!({"drops": drops.into_iter().map(row).collect::<Vec<_>>()})
-        }
-        Err(failure) => json!({"drops": [], "error": chain(&failure)}),
+        Ok(drops) => Drops {
+            drops: drops.into_iter().map(row).collect(),
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
     }
 }
 
-async fn flows(daemon: &Daemon) -> Value {
-    let Some(network) = daemon.network() else {
-        return json!({"tables": [], "error": NOT_UP});
+async fn flows(daemon: &Daemon) -> FlowTables {
+    let failed = |error| FlowTables {
+        tables: Vec::new(),
+        error: Some(error),
     };
-    let row = |name: &str, table: TableUsage| json!({"table": name, "used": table.used, "limit": table.limit, "bytes": table.bytes});
+    let Some(network) = daemon.network() else {
+        return failed(NOT_UP.to_string());
+    };
+    let row = |name: &str, table: TableUsage| FlowTable {
+        table: name.to_string(),
+        used: table.used,
+        limit: table.limit,
+        bytes: table.bytes,
+    };
     match network.flow_usage().await {
-        Ok(usage) => {
-            json!({"tables": [row("established", usage.established), row("half-open", usage.half_open)]})
-        }
-        Err(failure) => json!({"tables": [], "error": chain(&failure)}),
+        Ok(usage) => FlowTables {
+            tables: vec![
+                row("established", usage.established),
+                row("half-open", usage.half_open),
+            ],
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
     }
 }

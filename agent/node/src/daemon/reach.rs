@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use skep_model::Items;
+use skep_model::api::finding::Finding;
 use skep_network::core::reach::words::Hosts;
 use skep_orchestrator::clock;
-use skep_orchestrator::finding::Finding;
 use skep_orchestrator::network::encryption;
 
 use crate::common::View;

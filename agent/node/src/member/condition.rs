@@ -6,7 +6,7 @@ use std::future::pending;
 use futures_util::future::{BoxFuture, select_all};
 use skep_manager::ControlError;
 use skep_model::ProviderReport;
-use skep_orchestrator::finding::Finding;
+use skep_model::api::finding::Finding;
 use tokio::sync::watch;
 
 use crate::common::View;

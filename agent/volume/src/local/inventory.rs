@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use serde_json::{Value, json};
 use skep_common::blocking::in_place;
+use skep_model::api::volumes::InventoryResponse;
 use skep_model::inventory::{ALL_VOLUMES, Held, Inventory};
 use skep_orchestrator::volume::bind_mounts::is_folder;
 use skep_storage::Options;
@@ -21,10 +21,10 @@ const MEASURING: Duration = Duration::from_secs(4);
 const AT_ONCE: usize = 4;
 
 /// The response to `GET /skep/inventory/NAMES`. `names` are volumes and folders, separated by commas.
-pub async fn page(store: &Store, names: &str) -> Value {
+pub async fn page(store: &Store, names: &str) -> InventoryResponse {
     match take(store, names).await {
-        Ok(inventory) => json!({"inventory": inventory}),
-        Err(error) => json!({"message": error.text}),
+        Ok(inventory) => InventoryResponse::Inventory(inventory),
+        Err(error) => InventoryResponse::Error(error.text),
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_model::api::finding::Finding;
 use skep_model::*;
 use skep_orchestrator::address::Subnets;
 use skep_orchestrator::dirty::is_up_to_date;
@@ -48,7 +49,7 @@ pub struct Scene {
 pub struct Around {
     /// As in `GET /skep/status`.
     pub health: String,
-    pub findings: Value,
+    pub findings: Vec<Finding>,
     /// Names of nodes, by ingress address.
     pub holders: BTreeMap<String, String>,
 }
@@ -109,9 +110,10 @@ fn is_in<T>(objects: Option<&Records<T>>, id: &str, object: &Arc<T>) -> bool {
 }
 
 fn swarm(state: &ClusterState, leader: Option<&str>, around: &Around) -> Value {
-    let findings = around.findings.as_array().into_iter().flatten().map(
-        |finding| json!({"level": finding["severity"], "text": finding["text"], "remedy": finding["remedy"]}),
-    );
+    let findings = around
+        .findings
+        .iter()
+        .map(|finding| json!({"level": finding.severity, "text": finding.text, "remedy": finding.remedy}));
     json!({
         "id": state.cluster.as_ref().map_or("", |cluster| &cluster.id),
         "health": match around.health.as_str() {

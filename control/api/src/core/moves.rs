@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use skep_model::inventory::Inventory;
 use skep_model::{MovePhase, Node, NodeState, TaskState, VolumeMove, Word};
 use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
@@ -233,6 +232,13 @@ fn space_after(group: &Group, inventory: &Inventory, target: &Target) -> Result<
     Ok(after)
 }
 
+/// A volume in which a move has retained old data.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RetainedVolume {
+    pub name: String,
+    pub node: String,
+}
+
 /// A row of `skep volume moves`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct MoveRow {
@@ -250,8 +256,7 @@ pub struct MoveRow {
     pub is_finished: bool,
     /// What the move waits for, apart from the copy itself.
     pub waits_for: Vec<String>,
-    /// `{node, name}` for each volume with retained data.
-    pub kept: Vec<Value>,
+    pub kept: Vec<RetainedVolume>,
     pub pass: u32,
     pub total_bytes: u64,
     pub done_bytes: u64,
@@ -274,9 +279,10 @@ fn row(state: &ClusterState, of: &VolumeMove) -> MoveRow {
     let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
     let kept = [(from, &of.source), (to, &of.target)].into_iter();
     let kept = kept.flat_map(|(node, side)| {
-        side.kept
-            .iter()
-            .map(move |name| json!({"node": node, "name": name}))
+        side.kept.iter().map(move |name| RetainedVolume {
+            name: name.clone(),
+            node: node.to_string(),
+        })
     });
     let waits_for = waits_for(state, of);
     let has_paused = of.stopped_at != 0 && of.decided_at != 0;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use skep_model::api::volumes::{ReplicationInfo, VolumeInfo};
 use skep_model::inventory::Inventory;
 use skep_model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -24,7 +25,7 @@ pub fn rows(
     users: &Users,
     listed: &Value,
     inventory: Option<&Inventory>,
-) -> Vec<Value> {
+) -> Vec<VolumeInfo> {
     let used = users.volumes().into_iter().filter(|volume| is_folder(volume));
     let mut all: Vec<Value> = used
         .map(|path| json!({"Name": path, "Driver": "folder"}))
@@ -51,43 +52,48 @@ pub fn rows(
         let group = groups
             .iter()
             .find(|group| group.volumes.iter().any(|volume| volume == name));
-        json!({
-            "copy": copy(state, group.filter(|_| !is_elsewhere(volume))),
-            "backup_at": saved.map(|backup| backup.at / SECOND),
-            "backup_error": record.map(|record| &record.backup_error).filter(|error| !error.is_empty()),
-            "not_covered": not_covered(state, &policy, volume),
-            "node": node_name(node),
-            "name": name,
-            "driver": volume["Driver"],
-            "created": volume["CreatedAt"],
-            "services": services,
-            "bytes": held.and_then(|held| held.bytes),
-            "is_retained": held.is_some_and(|held| held.is_retained),
-            "failed_precondition": inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
-            "moving_to": moving.map(|of| state.name_of_node(&of.to)),
-        })
+        VolumeInfo {
+            node: node_name(node).to_string(),
+            name: name.to_string(),
+            driver: volume["Driver"].as_str().map(String::from),
+            created: volume["CreatedAt"].as_str().map(String::from),
+            services: services.into_iter().map(String::from).collect(),
+            bytes: held.and_then(|held| held.bytes),
+            is_retained: held.is_some_and(|held| held.is_retained),
+            failed_precondition: inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
+            moving_to: moving.map(|of| state.name_of_node(&of.to).to_string()),
+            copy: group
+                .filter(|_| !is_elsewhere(volume))
+                .map(|group| copy(state, group)),
+            backup_at: saved.map(|backup| backup.at / SECOND),
+            backup_error: record
+                .map(|record| record.backup_error.clone())
+                .filter(|error| !error.is_empty()),
+            not_covered: not_covered(state, &policy, volume).map(String::from),
+        }
     };
     all.iter().map(row).collect()
 }
 
 /// The volume's copy on another node, or why it has none. Times are in seconds.
-fn copy(state: &ClusterState, group: Option<&ConsistencyGroup>) -> Value {
-    let Some(group) = group else { return Value::Null };
+fn copy(state: &ClusterState, group: &ConsistencyGroup) -> ReplicationInfo {
     let reason = group
         .settings
         .as_ref()
         .err()
         .map(|left_out| left_out.reason.clone());
     let Some(copy) = group.best_standby(state) else {
-        return json!({"trouble": group.why_no_standby()});
+        return ReplicationInfo::NoStandby {
+            trouble: group.why_no_standby(),
+        };
     };
-    json!({
-        "node": state.name_of_node(&copy.to),
-        "at": copy.is_complete().then_some(copy.standby.at / SECOND),
-        "every": copy.every / SECOND,
-        "real_interval": copy.real_interval / SECOND,
-        "trouble": reason.or_else(|| policy::trouble(state, copy)),
-    })
+    ReplicationInfo::Standby {
+        node: state.name_of_node(&copy.to).to_string(),
+        at: copy.is_complete().then_some(copy.standby.at / SECOND),
+        every: copy.every / SECOND,
+        real_interval: copy.real_interval / SECOND,
+        trouble: reason.or_else(|| policy::trouble(state, copy)),
+    }
 }
 
 fn is_elsewhere(volume: &Value) -> bool {

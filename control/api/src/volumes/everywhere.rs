@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
-use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
 use skep_model::inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -56,7 +56,10 @@ impl<'a> NodeClient<'a> {
         });
         let measured: Vec<_> = measured.collect();
         let rows = stream::iter(measured).buffered(AT_ONCE).concat().await;
-        ok(&json!({"volumes": rows, "silent": silent}))
+        ok(&VolumeList {
+            volumes: rows,
+            silent,
+        })
     }
 
     /// What the node says about all of its Docker volumes, and about the labelled folders that its tasks use.
@@ -73,8 +76,8 @@ impl<'a> NodeClient<'a> {
             let text = format!("{name} is down: {}", failover::way_out(self.state, &node.id));
             return Err(fail(StatusCode::CONFLICT, text));
         }
-        let page = match self.api.manager_id() == node.id {
-            true => self.api.daemon.page(&format!("inventory/{names}")).await,
+        let response = match self.api.manager_id() == node.id {
+            true => self.api.daemon.inventory(&names).await,
             false => {
                 let (_, body) = self
                     .request(node, Method::GET, &format!("/skep/inventory/{}", encode(&names)))
@@ -82,10 +85,12 @@ impl<'a> NodeClient<'a> {
                 serde_json::from_slice(&body).ok()
             }
         };
-        let page: Value = page.unwrap_or_default();
-        let reason = page["message"].as_str().unwrap_or("its answer cannot be read");
-        let inventory = Inventory::deserialize(&page["inventory"]);
-        inventory.map_err(|_| fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
+        let reason = match response {
+            Some(InventoryResponse::Inventory(inventory)) => return Ok(inventory),
+            Some(InventoryResponse::Error(reason)) => reason,
+            None => "its answer cannot be read".to_string(),
+        };
+        Err(fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
     }
 
     /// As Docker describes it, on each node that has one of this name.
@@ -108,7 +113,9 @@ impl<'a> NodeClient<'a> {
         hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
         if query.flag("forget") && !hosts.is_empty() {
             self.forget(name, "").await?;
-            return ok(&json!({"node": hosts.join(", ")}));
+            return ok(&VolumeRemoved {
+                node: hosts.join(", "),
+            });
         }
         if query.flag("forget") {
             return Err(fail(
@@ -141,7 +148,9 @@ impl<'a> NodeClient<'a> {
             if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
                 self.forget(name, &node.id).await?;
             }
-            return ok(&json!({"node": node_name(node)}));
+            return ok(&VolumeRemoved {
+                node: node_name(node).to_string(),
+            });
         }
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         let reason = response["message"]

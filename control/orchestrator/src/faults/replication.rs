@@ -1,10 +1,10 @@
 //! The rules for copies of volumes: a copy is missing or too old, a node with data is down, a lease cannot work, or a fail-over has left
 //! newer data behind.
 
+use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use crate::duration::age;
-use crate::finding::Finding;
 use crate::state::ClusterState;
 use crate::volume::replication::labels::{self, FAILOVER, NODES};
 use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, trouble};

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use skep_model::api::status::Count;
 use skep_model::*;
 
 use super::*;
-use crate::overview::{Count, overview};
+use crate::overview::overview;
 
 fn texts(state: &ClusterState, facts: &Facts) -> Vec<String> {
     let faults = find(state, facts).into_iter();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use crate::duration::age;
-use crate::finding::Finding;
 use crate::state::{By, ClusterState};
 use crate::volume::records::decision::Reason;
 use crate::volume::records::group::Group;

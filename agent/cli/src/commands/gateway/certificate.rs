@@ -9,21 +9,21 @@ use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use hyper::Method;
 use jiff::Timestamp;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_acme::core::certificate::{Certificate, join};
 use skep_acme::core::names::{stored_as, title};
 use skep_acme::core::shown::{Row, Shown};
 use skep_acme::core::stock::{ACME, IMPORTED};
-use skep_client::json::{list, text};
 use skep_client::output::{Format, Output};
-use skep_client::{ask_or_fail, get, request};
 use skep_host::time::time;
 use skep_host::{say, say_error};
+use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE, ORDER};
 
+use crate::commands::objects::Secret;
 use crate::commands::show::table;
 
 #[derive(Debug, Subcommand)]
@@ -101,7 +101,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     }
     if !before.contains_key(&secret) {
         let spec = json!({"Name": secret, "Labels": labels, "Data": STANDARD.encode(pem)});
-        request(Method::POST, "/secrets/create", Some(&spec)).await?;
+        skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
     }
     for (_, id) in before.iter().filter(|(before, _)| **before != secret) {
         remove(id)
@@ -113,31 +113,24 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
 
 /// Secrets that have one of the labels with this value: their names and ids.
 async fn secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
-    let secrets: Value = get("/secrets").await?;
-    let has = |secret: &&Value| {
-        labels
-            .iter()
-            .any(|label| secret["Spec"]["Labels"][*label] == value)
+    let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
+    let has = |secret: &Secret| {
+        let mut values = labels.iter().filter_map(|label| secret.spec.labels.get(*label));
+        values.any(|found| found == value)
     };
-    let found = list(&secrets).iter().filter(has);
-    Ok(found
-        .map(|secret| (text(&secret["Spec"]["Name"]), text(&secret["ID"])))
-        .collect())
+    let found = secrets.into_iter().filter(has);
+    Ok(found.map(|secret| (secret.spec.name, secret.id)).collect())
 }
 
 async fn remove(id: &str) -> anyhow::Result<()> {
-    request(Method::DELETE, &format!("/secrets/{id}"), None)
+    skep_client::delete::<IgnoredAny>(&format!("/secrets/{id}"))
         .await
         .map(drop)
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
-    let answer = ask_or_fail("gateway/certificates").await?;
-    match format {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
-        Format::Table => say!("{}", shown(&serde_json::from_value(answer)?)),
-    }
-    Ok(())
+    let response: Fallible<Shown> = skep_client::get("/skep/gateway/certificates").await?;
+    format.print(&response.into_result()?, shown)
 }
 
 fn shown(answer: &Shown) -> String {

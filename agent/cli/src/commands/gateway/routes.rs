@@ -11,7 +11,6 @@ use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_client::ask;
 use skep_client::output::{Format, Output};
 use skep_gateway::core::chain::Step;
 use skep_gateway::core::problem::Grade;
@@ -74,8 +73,7 @@ impl Page {
 
 /// While the gateway is off, the page has the settings that `skep gateway on` would use.
 pub async fn page() -> anyhow::Result<Page> {
-    let answer = ask("gateway").await?;
-    let mut page: Page = serde_json::from_value(answer).context("read the agent's answer")?;
+    let mut page: Page = skep_client::get("/skep/gateway").await?;
     if !page.is_on && page.saved_spec.is_none() {
         page.reset();
     }

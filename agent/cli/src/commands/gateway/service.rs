@@ -1,16 +1,13 @@
 //! Finds and updates the gateway's service, whose labels hold the gateway's settings.
 
-use anyhow::Context;
-use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use skep_client::json::text;
-use skep_client::request;
 use skep_orchestrator::gateway::IMAGE;
 
 /// The gateway's service, if there is one.
 pub async fn known() -> anyhow::Result<Option<Value>> {
-    let services = request(Method::GET, "/services", None).await?;
-    let services: Vec<Value> = serde_json::from_slice(&services).context("read the list of services")?;
+    let services: Vec<Value> = skep_client::get("/services").await?;
     let image = |service: &Value| text(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]);
     Ok(services.into_iter().find(|service| image(service) == IMAGE))
 }
@@ -20,5 +17,5 @@ pub async fn known() -> anyhow::Result<Option<Value>> {
 pub async fn update(service: &Value, spec: &Value) -> anyhow::Result<()> {
     let (id, version) = (text(&service["ID"]), &service["Version"]["Index"]);
     let path = format!("/services/{id}/update?version={version}");
-    request(Method::POST, &path, Some(spec)).await.map(drop)
+    skep_client::post::<IgnoredAny>(&path, spec).await.map(drop)
 }

@@ -1,27 +1,20 @@
 //! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
 
-use anyhow::Context;
-use serde_json::Value;
-use skep_client::ask_or_fail;
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
 use skep_host::say;
+use skep_model::api::Fallible;
 use skep_network::gateway::core::tally::Row;
 
 use crate::commands::show::table;
 
 pub async fn show(output: &Output) -> anyhow::Result<()> {
-    let answer = ask_or_fail("gateway/stats").await?;
-    match output.output {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
-        Format::Table => say!("{}", shown(answer)?),
-    }
-    Ok(())
+    let response: Fallible<Vec<Row>> = skep_client::get("/skep/gateway/stats").await?;
+    output.output.print(response.into_result()?, shown)
 }
 
-fn shown(answer: Value) -> anyhow::Result<String> {
-    let rows: Vec<Row> = serde_json::from_value(answer).context("read the agent's answer")?;
+fn shown(rows: Vec<Row>) -> String {
     if rows.is_empty() {
-        return Ok("the gateway of this node has had no request".to_string());
+        return "the gateway of this node has had no request".to_string();
     }
     let mut shown = table(&[
         "SERVICE",
@@ -48,9 +41,7 @@ fn shown(answer: Value) -> anyhow::Result<String> {
             size(row.sent_bytes),
         ]);
     }
-    Ok(format!(
-        "{shown}\n\nREQUESTS are all since the agent started, the rest is of the last minute"
-    ))
+    format!("{shown}\n\nREQUESTS are all since the agent started, the rest is of the last minute")
 }
 
 fn duration(seconds: Option<f64>) -> String {
@@ -75,6 +66,7 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::commands::from_json;
     use serde_json::json;
 
     use super::*;
@@ -82,7 +74,7 @@ mod tests {
     #[test]
     fn numbers_have_units() {
         let row = json!({"service": "shop", "router": "web", "requests": 90, "requests_per_second": 1.5, "errors": 0.02, "p50": 0.0015, "p99": 2.25, "sent_bytes": 1_234_567});
-        let text = shown(json!([row, {"requests": 1}])).unwrap();
+        let text = shown(from_json(json!([row, {"requests": 1}])));
         let words: Vec<Vec<&str>> = text
             .lines()
             .map(|line| {
@@ -99,6 +91,6 @@ mod tests {
             ]
         );
         assert_eq!(words[2][..4], ["-", "-", "1", "0.0"]);
-        assert!(shown(json!([])).unwrap().contains("no request"));
+        assert!(shown(from_json(json!([]))).contains("no request"));
     }
 }

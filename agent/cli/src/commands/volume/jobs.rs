@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::de::DeserializeOwned;
-use serde_json::json;
-use skep_client::post_slowly;
 use skep_host::time::time;
 use skep_host::{say, say_error};
 use skep_model::{RecoveryPoint, VolumeJobKind};
@@ -21,8 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
-    let response = post_slowly("backups", json!(request).to_string().into()).await?;
-    serde_json::from_slice(&response).context("read the agent's answer")
+    skep_client::decode(
+        &skep_client::post_slowly("/skep/backups", serde_json::to_vec(&request)?.into()).await?,
+    )
 }
 
 pub async fn all() -> anyhow::Result<Vec<JobRow>> {

@@ -3,12 +3,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use hyper::Method;
-use serde_json::json;
+use anyhow::{bail, ensure};
+use serde::de::IgnoredAny;
 use skep_api::{MoveRequest, MoveRow, Proposal};
 use skep_client::prompt::confirm;
-use skep_client::{get, tell};
 use skep_host::{say, say_error};
 use tokio::time::{Instant, sleep};
 
@@ -49,17 +47,15 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
     } = options;
     let is_one = volume.is_some();
     say_error!("measuring the data");
-    let request = json!(MoveRequest { volume, from, to });
-    let proposal = tell(Method::POST, "moves/proposal", Some(&request)).await?;
-    let proposal: Proposal = serde_json::from_value(proposal).context("read the agent's answer")?;
+    let proposal: Proposal =
+        skep_client::post("/skep/moves/proposal", &MoveRequest { volume, from, to }).await?;
     if let (true, Some(staying)) = (is_one, proposal.stays.first()) {
         bail!("{} cannot move: {}", staying.volumes.join(", "), staying.reason);
     }
     say!("{}", render::proposal(&proposal));
     if !proposal.moves.is_empty() {
         confirm(yes, "Move the data?")?;
-        let ids = tell(Method::POST, "moves", Some(&json!(proposal))).await?;
-        let ids: Vec<String> = serde_json::from_value(ids).context("read the agent's answer")?;
+        let ids: Vec<String> = skep_client::post("/skep/moves", &proposal).await?;
         watch(&ids, detach).await?;
     }
     ensure!(
@@ -84,7 +80,7 @@ pub async fn watch(ids: &[String], detach: bool) -> anyhow::Result<()> {
 }
 
 pub async fn all() -> anyhow::Result<Vec<MoveRow>> {
-    get("/skep/moves").await
+    skep_client::get("/skep/moves").await
 }
 
 async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
@@ -157,7 +153,7 @@ pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     // Waiting moves go first. Otherwise one of them would begin when the move before it is cancelled.
     rows.sort_by_key(|row| row.phase != "waiting");
     for row in &rows {
-        tell(Method::DELETE, &format!("moves/{}", row.id), None).await?;
+        skep_client::delete::<IgnoredAny>(&format!("/skep/moves/{}", row.id)).await?;
         say!("cancelled: {} stays on {}", row.volumes.join(", "), row.from);
     }
     Ok(!rows.is_empty())

@@ -1,7 +1,6 @@
 //! The texts of `skep volume move` and `skep volume moves`, and the estimate of how long a move takes.
 
 use skep_api::{MoveRow, Proposal, Proposed};
-use skep_client::json::text;
 
 use crate::commands::show::table;
 use crate::commands::stats::bytes;
@@ -117,7 +116,8 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
         ));
     }
     for kept in &row.kept {
-        let (node, name) = (text(&kept["node"]), text(&kept["name"]));
+        let node = &kept.node;
+        let name = &kept.name;
         lines.push(match name.starts_with('/') {
             true => format!("  kept on {node}: the folder {name}"),
             false => format!("  kept on {node}: {name} (to remove it: skep volume rm {name})"),
@@ -158,7 +158,7 @@ pub fn moves(rows: Vec<MoveRow>) -> String {
         let kept = row
             .kept
             .iter()
-            .map(|kept| format!("{}: {}", text(&kept["node"]), text(&kept["name"])));
+            .map(|kept| format!("{}: {}", kept.node, kept.name));
         let (kept, state) = (kept.collect::<Vec<_>>().join(", "), progress(&row));
         table.add_row([row.volumes.join(", "), row.from, row.to, state, kept]);
     }

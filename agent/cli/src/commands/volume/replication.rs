@@ -85,7 +85,7 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
         options
             .output
             .output
-            .print(request::<Overview>(Request::List).await?, shown)?;
+            .print_unsorted(request::<Overview>(Request::List).await?, shown)?;
     }
     Ok(())
 }

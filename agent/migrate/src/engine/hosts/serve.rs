@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use skep_client::json::{list, text};
-use skep_client::{post_path_slowly, post_slowly};
+use skep_client::post_slowly;
 use skep_docker::engine::create::label;
 use skep_docker::socket::switch;
 use skep_host::core::own_addresses::is_here;
@@ -86,7 +86,7 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
         Order::EndPassing => crate::forwarding::clear().await?,
         Order::Import(commands) => {
             for command in commands {
-                post_slowly("import", STANDARD.decode(command)?.into()).await?;
+                post_slowly("/skep/import", STANDARD.decode(command)?.into()).await?;
             }
         }
         Order::ForceNewCluster { address } => {
@@ -119,7 +119,7 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
                 "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path,
                 "RemoteAddrs": [manager], "JoinToken": token,
             });
-            post_path_slowly("/swarm/join", serde_json::to_vec(&request)?.into()).await?;
+            post_slowly("/swarm/join", serde_json::to_vec(&request)?.into()).await?;
         }
         Order::CheckReturn => check_return(folder)?,
         Order::ReturnToDocker => return_to_docker(folder).await?,
@@ -133,7 +133,7 @@ async fn ask(to: Swarm, method: Method, path: &str, body: Option<Value>) -> anyh
         (Swarm::Docker, Method::Get) => return Api(&socket).get(path).await,
         (Swarm::Skep, Method::Get) => return progress::get(path).await,
         (Swarm::Docker, Method::Post) => Api(&socket).post(path, &body, None).await?,
-        (Swarm::Skep, Method::Post) => drop(post_path_slowly(path, body.to_string().into()).await?),
+        (Swarm::Skep, Method::Post) => drop(post_slowly(path, body.to_string().into()).await?),
     }
     Ok(Value::Null)
 }

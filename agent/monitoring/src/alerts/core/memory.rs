@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_model::api::finding::Finding;
 use skep_orchestrator::faults::Fault;
-use skep_orchestrator::finding::Finding;
 
 /// A fault that is away for this part of the waiting time has ended. So a service whose tasks start and fail in turn has one fault.
 const CALM: i64 = 4;

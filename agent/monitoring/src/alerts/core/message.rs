@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use skep_host::time::time;
-use skep_orchestrator::finding::Severity;
+use skep_model::api::finding::Severity;
 
 use super::memory::{Due, Known};
 
@@ -99,8 +99,8 @@ fn harmless(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::api::finding::Finding;
     use skep_orchestrator::faults::Fault;
-    use skep_orchestrator::finding::Finding;
 
     use super::*;
     use crate::alerts::core::memory::Memory;

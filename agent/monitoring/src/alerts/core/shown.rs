@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use skep_host::time::time;
+use skep_model::api::finding::{Finding, Severity};
 use skep_orchestrator::faults::Fault;
-use skep_orchestrator::finding::{Finding, Severity};
 use skep_orchestrator::state::ClusterState;
 
 use super::memory::{Known, key};

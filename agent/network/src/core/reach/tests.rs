@@ -1,7 +1,7 @@
 //! Tests the detection of faults with several nodes on a simulated network that drops chosen packets.
 
+use skep_model::api::finding::Finding;
 use skep_model::{ManagerId, SwarmItem};
-use skep_orchestrator::finding::Finding;
 
 use super::words::Hosts;
 use super::*;

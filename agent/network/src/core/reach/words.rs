@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
+use skep_model::api::finding::Finding;
 use skep_model::{Items, PeerItem, ip_of};
-use skep_orchestrator::finding::Finding;
 
 use crate::core::fixed::VXLAN_PORT;
 use crate::core::paths;

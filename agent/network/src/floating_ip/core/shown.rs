@@ -4,42 +4,43 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skep_failover::Held;
+use skep_model::api::ingress::{AddressStatus, ProviderInfo};
 use skep_model::{IngressAddressItem, Items, ProviderState};
 
 use crate::core::floating_ips::Homes;
 
 /// One object per address, sorted by address as it was given.
-pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<Value> {
+pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<AddressStatus> {
     let name = |node: u32| node_name(items, node).unwrap_or_else(|| format!("node {node}"));
-    let mut rows: Vec<(String, Value)> = items
+    let mut rows: Vec<AddressStatus> = items
         .ingress_addresses
         .values()
         .map(|item| {
             let home = homes.get(&item.index);
             let interface = home.and_then(|home| home.interface.as_ref());
             let held = held.get(&item.index);
-            let row = json!({
-                "address": item.address.to_string(),
-                "holder": held.and_then(|held| held.holder).map(name),
-                "since": held.and_then(since),
-                "reason": held.map(|held| held.reason.text(name)),
-                "previous": held.and_then(|held| held.previous).map(name),
-                "interface": interface.map_or(item.interface.as_str(), |interface| &interface.name),
-                "owners": item.owners.iter().copied().map(name).collect::<Vec<_>>(),
-                "epoch": item.epoch,
-                "provider": held.and_then(|held| provider(item, held.holder?)),
-            });
-            (item.address.to_string(), row)
+            AddressStatus {
+                address: item.address.to_string(),
+                holder: held.and_then(|held| held.holder).map(name),
+                since: held.and_then(since),
+                reason: held.map(|held| held.reason.text(name)),
+                previous: held.and_then(|held| held.previous).map(name),
+                interface: interface
+                    .map_or(&item.interface, |interface| &interface.name)
+                    .clone(),
+                owners: item.owners.iter().copied().map(name).collect(),
+                epoch: item.epoch,
+                provider: held.and_then(|held| provider(item, held.holder?)),
+            }
         })
         .collect();
-    rows.sort_by(|(one, _), (other, _)| one.cmp(other));
-    rows.into_iter().map(|(_, row)| row).collect()
+    rows.sort_by(|one, other| one.address.cmp(&other.address));
+    rows
 }
 
 /// The provider's view, as the holder reported it. `None` if no owner has an ingress hook.
-fn provider(item: &IngressAddressItem, holder: u32) -> Option<Value> {
+fn provider(item: &IngressAddressItem, holder: u32) -> Option<ProviderInfo> {
     if item.provider.is_empty() {
         return None;
     }
@@ -51,7 +52,10 @@ fn provider(item: &IngressAddressItem, holder: u32) -> Option<Value> {
         Some(ProviderState::Assigned) => "assigned",
         Some(ProviderState::Failed) => "failed",
     };
-    Some(json!({"state": state, "detail": status.map_or("", |status| &status.detail)}))
+    Some(ProviderInfo {
+        state: state.to_string(),
+        detail: status.map(|status| status.detail.clone()).unwrap_or_default(),
+    })
 }
 
 /// RFC 3339.
@@ -68,6 +72,7 @@ pub fn node_name(items: &Items, node: u32) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use skep_failover::Reason;
     use skep_model::PeerItem;
 
@@ -121,6 +126,6 @@ mod tests {
                 "interface": "eth1", "owners": ["host2", "host1"], "epoch": 4, "provider": null,
             },
         ]);
-        assert_eq!(Value::from(rows), expected);
+        assert_eq!(json!(rows), expected);
     }
 }

@@ -11,14 +11,14 @@ use crate::placement::AFFINITY_LABEL;
 use crate::state::*;
 use crate::volume::records::placement::DataPlacement;
 
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Answer {
     pub node: String,
     /// The reasons why the node cannot take the task. The list is empty if the node can take it.
     pub reasons: Vec<Reason>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Reason {
     pub text: String,
     /// A command or an instruction with which the user can fix the problem.

@@ -1,7 +1,7 @@
 //! Tests of when alerts are sent, with a clock that the tests set.
 
 use proptest::prelude::*;
-use skep_orchestrator::finding::Severity;
+use skep_model::api::finding::Severity;
 
 use super::*;
 

@@ -1,0 +1,96 @@
+//! The requests and responses of Skep's own endpoints (`/skep/...`). The server and the CLI share them.
+//!
+//! Requests reject unknown fields, so that no setting is silently ignored. Responses may have unknown or
+//! missing fields, because the agent and the CLI can differ in version during an upgrade.
+
+pub mod alerts;
+pub mod backup;
+pub mod containers;
+pub mod cron;
+pub mod dns;
+pub mod finding;
+pub mod ingress;
+pub mod metrics;
+pub mod net;
+pub mod status;
+pub mod tokens;
+pub mod ui;
+pub mod upgrade;
+pub mod volumes;
+
+use serde::{Deserialize, Serialize};
+
+/// A response that reports a failure in its body, with HTTP status 200.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Fallible<T> {
+    // This variant comes first, because a `T` with defaults would match any object.
+    Err(Failure),
+    Ok(T),
+}
+
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(deny_unknown_fields)]
+#[error("{error}")]
+pub struct Failure {
+    error: String,
+}
+
+impl<T> Fallible<T> {
+    pub fn error(message: impl Into<String>) -> Self {
+        Self::Err(Failure {
+            error: message.into(),
+        })
+    }
+
+    /// # Errors
+    /// The response reports a failure.
+    pub fn into_result(self) -> Result<T, Failure> {
+        match self {
+            Self::Ok(response) => Ok(response),
+            Self::Err(failure) => Err(failure),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn assert_round_trip<T: Serialize + serde::de::DeserializeOwned>(wire: Value) {
+        let decoded: T = serde_json::from_str(&wire.to_string()).unwrap();
+        assert_eq!(json!(decoded), wire);
+    }
+
+    #[test]
+    fn null_and_missing_fields_stay_distinct() {
+        assert_round_trip::<net::Tunnel>(json!({"up": false, "keys": [], "peers": []}));
+        assert_round_trip::<net::Tunnel>(json!({"up": true, "error": null, "keys": [], "peers": []}));
+        assert_round_trip::<net::Drops>(json!({"drops": []}));
+        assert_round_trip::<status::EngineStatus>(json!({"error": "no answer"}));
+        assert_round_trip::<status::SwarmStatus>(json!({"state": "locked", "node_id": "n1"}));
+        assert_round_trip::<volumes::ReplicationInfo>(json!({"trouble": "no other node"}));
+        assert_round_trip::<volumes::ReplicationInfo>(
+            json!({"node": "n2", "at": null, "every": 60, "real_interval": 0, "trouble": null}),
+        );
+        assert_round_trip::<volumes::InventoryResponse>(
+            json!({"inventory": {"volumes": {}, "disks": {}, "free": {"7": 1}}}),
+        );
+    }
+
+    #[test]
+    fn only_a_lone_error_field_is_a_failure() {
+        let decode = |wire| {
+            serde_json::from_value::<Fallible<net::Drops>>(wire)
+                .unwrap()
+                .into_result()
+        };
+        assert_eq!(
+            decode(json!({"error": "not up"})).unwrap_err().to_string(),
+            "not up"
+        );
+        assert!(decode(json!({"drops": [], "error": "not up"})).is_ok());
+    }
+}

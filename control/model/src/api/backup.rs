@@ -1,0 +1,17 @@
+//! Types for `skep backup`. They do not implement `Debug`, so that no key is logged.
+
+use serde::{Deserialize, Serialize};
+
+/// The body of `POST /skep/backup/key`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyRequest {
+    /// Creates a key if the swarm has none. Only for callers that show the key to a person.
+    pub create: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct KeyResponse {
+    pub key: String,
+    pub is_new: bool,
+}

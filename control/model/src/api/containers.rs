@@ -1,0 +1,18 @@
+//! Types for `skep ps` and `skep stats`.
+
+use serde::{Deserialize, Serialize};
+
+/// An entry of `GET /skep/containers`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerInfo {
+    pub id: String,
+    /// `SERVICE.SLOT.TASK_ID`, or `SERVICE.NODE_ID.TASK_ID` for a global service.
+    pub name: String,
+    pub image: String,
+    /// The node's name. `None` if the node was removed.
+    pub node: Option<String>,
+    pub state: String,
+    /// The time of the task's last status, in RFC 3339.
+    pub since: String,
+}

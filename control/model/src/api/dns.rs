@@ -1,0 +1,45 @@
+//! Types for `skep dns zone`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// The response to `GET /skep/dns/zones`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ZoneList {
+    pub zones: BTreeSet<String>,
+    pub nodes: Vec<ZoneServer>,
+}
+
+/// The addresses on which a node serves the zones, and its problems with other addresses.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ZoneServer {
+    pub node: String,
+    pub addresses: Vec<IpAddr>,
+    pub problems: Vec<String>,
+}
+
+/// The body of `POST /skep/dns/zones`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddZone {
+    pub name: String,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ZoneAdded {
+    pub zone: String,
+    /// The nodes that did not say whether port 53 is free, each with the reason.
+    pub not_asked: Vec<String>,
+}
+
+/// The response to `DELETE /skep/dns/zones/NAME`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ZoneRemoved {
+    pub zone: String,
+}

@@ -1,0 +1,147 @@
+//! Types for `skep ingress`. Nodes and services appear by name, and times are in RFC 3339.
+
+use serde::{Deserialize, Serialize};
+
+/// The response to `GET /skep/ingress`: the floating IPs, as this node's failure detector sees them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IngressStatus {
+    pub addresses: Vec<AddressStatus>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressStatus {
+    /// In CIDR notation.
+    pub address: String,
+    pub holder: Option<String>,
+    pub since: Option<String>,
+    pub reason: Option<String>,
+    pub previous: Option<String>,
+    pub interface: String,
+    pub owners: Vec<String>,
+    pub epoch: u64,
+    /// `None` if no owner has an ingress hook.
+    pub provider: Option<ProviderInfo>,
+}
+
+impl AddressStatus {
+    /// The address without its prefix length.
+    pub fn ip(&self) -> &str {
+        self.address.split_once('/').map_or(&self.address, |(ip, _)| ip)
+    }
+}
+
+/// The cloud provider's view of a floating IP.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProviderInfo {
+    /// `no-hook`, `checking`, `moving`, `assigned` or `failed`.
+    pub state: String,
+    pub detail: String,
+}
+
+/// An entry of `GET /skep/ingress/addresses`: a floating IP, as the managers store it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressInfo {
+    pub id: String,
+    /// In CIDR notation.
+    pub address: String,
+    pub interface: String,
+    pub constraints: Vec<String>,
+    pub index: u32,
+    pub epoch: u64,
+    /// The nodes that may hold the address, in order of preference.
+    pub owners: Vec<String>,
+    pub observers: Vec<String>,
+    /// The node to which a user moved the address. Empty if the managers choose.
+    pub moved_to: String,
+    /// The services that reserve the address for themselves.
+    pub services: Vec<String>,
+    pub created_at: String,
+    pub updated_at: String,
+}
+
+/// The body of `POST /skep/ingress/addresses`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddAddress {
+    /// In CIDR notation.
+    pub address: String,
+    #[serde(default)]
+    pub interface: String,
+    #[serde(default)]
+    pub constraints: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressAdded {
+    pub id: String,
+    pub address: Option<String>,
+}
+
+/// The body of `POST /skep/ingress/addresses/ADDRESS/move`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoveAddress {
+    /// The id or name of a node.
+    pub node: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct AddressMoved {
+    /// Without prefix length.
+    pub address: String,
+    pub node: String,
+}
+
+/// The body of `POST /skep/ingress/allow`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetAllowList {
+    /// Has the syntax of the label `skep.ingress.allow`.
+    pub allow: String,
+}
+
+/// The response to `GET` and `POST /skep/ingress/allow`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AllowLists {
+    /// The swarm's default.
+    pub allow: Vec<String>,
+    /// The services that override the default.
+    pub services: Vec<ServiceAllowList>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceAllowList {
+    pub service: String,
+    pub allow: Vec<String>,
+}
+
+/// The body of `POST /skep/ingress/ipv6`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetIpv6 {
+    pub enabled: bool,
+}
+
+/// The response to `GET` and `POST /skep/ingress/ipv6`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ipv6Status {
+    /// The swarm's default.
+    pub enabled: bool,
+    /// All services with a port in the routing mesh.
+    pub services: Vec<ServiceIpv6>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceIpv6 {
+    pub service: String,
+    pub enabled: bool,
+}

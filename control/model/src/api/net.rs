@@ -1,0 +1,84 @@
+//! Types for `skep net` and `skep swarm encrypt`.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// The response to `GET /skep/net/drops`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drops {
+    pub drops: Vec<DropCount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DropCount {
+    pub reason: String,
+    pub packets: u64,
+    pub meaning: String,
+}
+
+/// The response to `GET /skep/net/flows`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowTables {
+    pub tables: Vec<FlowTable>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowTable {
+    pub table: String,
+    pub used: u64,
+    pub limit: u32,
+    /// The table's kernel memory.
+    pub bytes: u64,
+}
+
+/// The response to `GET /skep/net/tunnel`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tunnel {
+    pub up: bool,
+    /// Missing outside a swarm, and `null` on a member without an error.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
+    pub error: Option<Option<String>>,
+    /// This node's public keys in base64. There are two during a key rotation.
+    pub keys: Vec<String>,
+    pub peers: Vec<TunnelPeer>,
+}
+
+fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TunnelPeer {
+    pub hostname: String,
+    pub address: String,
+    /// The peer's address inside the tunnel.
+    pub tunnel: Ipv4Addr,
+}
+
+/// The body of `POST /skep/swarm/encrypt`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SetEncryption {
+    pub always: bool,
+    #[serde(default)]
+    pub allow_public: bool,
+}
+
+/// The response to `GET` and `POST /skep/swarm/encrypt`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Encryption {
+    pub always: bool,
+    pub allow_public: bool,
+    /// The names of the unencrypted networks.
+    pub plain: Vec<String>,
+}

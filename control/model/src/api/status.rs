@@ -1,0 +1,177 @@
+//! Types for `skep status`. An error field of type `String` is empty if there is no error.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::finding::Finding;
+
+/// The response to `GET /skep/status`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub version: String,
+    /// The result of [`super::finding::health`].
+    pub health: String,
+    /// The most severe finding comes first.
+    pub findings: Vec<Finding>,
+    /// Only a running manager has these counts.
+    pub overview: Option<Overview>,
+    pub engine: EngineStatus,
+    pub swarm: SwarmStatus,
+    pub damaged_files: Vec<PathBuf>,
+    /// Raft stores that remain from this node's time as a manager.
+    pub kept_stores: Vec<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overview {
+    /// A node counts as good if it is ready.
+    pub nodes: Count,
+    /// A manager counts as good if it responds.
+    pub managers: Count,
+    /// A service counts as good if all of its tasks are running.
+    pub services: Count,
+    /// A task counts as good if it is running.
+    pub tasks: Count,
+}
+
+/// The number of healthy objects, and the total number of objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    pub good: u64,
+    pub all: u64,
+}
+
+impl Count {
+    pub fn of<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
+        all.into_iter().fold(Count::default(), |count, one| Count {
+            good: count.good + u64::from(is_good(one)),
+            all: count.all + 1,
+        })
+    }
+}
+
+/// The Docker Engine's settings, or why the Engine does not respond.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EngineStatus {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub live_restore: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+pub enum SwarmStatus {
+    #[default]
+    Starting,
+    Inactive,
+    Locked {
+        node_id: String,
+    },
+    Pending {
+        error: String,
+    },
+    Broken {
+        error: String,
+    },
+    Active(Box<MemberStatus>),
+}
+
+impl SwarmStatus {
+    pub fn member(&self) -> Option<&MemberStatus> {
+        match self {
+            Self::Active(member) => Some(member),
+            _ => None,
+        }
+    }
+
+    pub fn node_id(&self) -> Option<&str> {
+        match self {
+            Self::Locked { node_id } => Some(node_id),
+            _ => Some(&self.member()?.node_id),
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    /// `manager` or `worker`.
+    pub role: String,
+    pub role_error: String,
+    pub storage_error: String,
+    pub node_id: String,
+    pub hostname: Option<String>,
+    pub cluster_id: String,
+    pub address: String,
+    /// Why this node's manager has halted.
+    pub manager_error: Option<String>,
+    pub manager_notice: Option<String>,
+    /// The swarm's feature level.
+    pub level: Option<u32>,
+    /// Describes this node's clock skew.
+    pub clock: Option<String>,
+    /// The leader's address.
+    pub leader: Option<String>,
+    pub leader_name: Option<String>,
+    pub session: SessionStatus,
+    /// The managers' addresses.
+    pub managers: Vec<String>,
+    pub assignments: AssignmentStatus,
+    pub network: NetworkStatus,
+    pub nodes: Vec<PeerSummary>,
+    /// The tasks of this node.
+    pub tasks: Vec<TaskSummary>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionStatus {
+    /// The address of the session's manager.
+    pub manager: Option<String>,
+    pub error: String,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AssignmentStatus {
+    /// The Raft index of the assignments.
+    pub index: u64,
+    /// Whether a complete set has arrived in this session.
+    pub complete: bool,
+    pub items: usize,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkStatus {
+    /// The Raft index that the network has applied. `None` if the network is not up.
+    pub applied: Option<u64>,
+    pub error: String,
+    pub problems: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerSummary {
+    pub id: String,
+    pub hostname: String,
+    pub address: String,
+    pub index: u32,
+    pub ready: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskSummary {
+    pub id: String,
+    pub name: String,
+    pub desired: String,
+    pub state: String,
+    pub error: String,
+}

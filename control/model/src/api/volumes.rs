@@ -1,0 +1,70 @@
+//! Types for `skep volume ls`, `rm` and `forget`. Nodes appear by name, and times are in seconds.
+
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::Inventory;
+
+/// The response to `GET /skep/volumes`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeList {
+    pub volumes: Vec<VolumeInfo>,
+    /// The nodes that did not respond.
+    pub silent: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeInfo {
+    pub node: String,
+    pub name: String,
+    pub driver: Option<String>,
+    /// The Engine's `CreatedAt`. `None` for a folder.
+    pub created: Option<String>,
+    pub services: Vec<String>,
+    /// `None` if the node did not measure the volume.
+    pub bytes: Option<u64>,
+    /// The volume holds data that a move, a fail-over or a restore has retained.
+    pub is_retained: bool,
+    /// Why the volume cannot move.
+    pub failed_precondition: Option<String>,
+    pub moving_to: Option<String>,
+    pub copy: Option<ReplicationInfo>,
+    pub backup_at: Option<i64>,
+    pub backup_error: Option<String>,
+    /// Why the volume gets no scheduled backups.
+    pub not_covered: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum ReplicationInfo {
+    Standby {
+        node: String,
+        /// The last recovery point. `None` until the first transfer is complete.
+        at: Option<i64>,
+        every: i64,
+        real_interval: i64,
+        trouble: Option<String>,
+    },
+    NoStandby {
+        trouble: String,
+    },
+}
+
+/// The response to `DELETE /skep/volumes/NAME`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeRemoved {
+    /// With `?forget=1`, this can be several nodes, separated by commas.
+    pub node: String,
+}
+
+/// The response to `GET /skep/inventory/NAMES`.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum InventoryResponse {
+    #[serde(rename = "inventory")]
+    Inventory(Inventory),
+    #[serde(rename = "message")]
+    Error(String),
+}
