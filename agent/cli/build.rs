@@ -1,4 +1,4 @@
-//! Lists the third-party parts of the program with their versions and licences, for `skep licences`. Also sets how a release is linked.
+//! Lists the third-party dependencies with their versions and licences, for `skep licences`. Also sets the linker options of release builds.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -18,8 +18,7 @@ fn main() -> Result<()> {
     list_parts()
 }
 
-/// A release aborts at a panic, and its package has no symbols for a backtrace, so the tables would waste 5 MB. The linker must drop
-/// them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the program.
+/// Release builds abort on panic and are packaged without symbols, so unwind tables would waste 5 MB. The linker must drop them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the program.
 fn drop_unwind_tables() -> Result<()> {
     let script = Path::new(&env::var("OUT_DIR")?).join("no-unwind.ld");
     fs::write(
@@ -48,7 +47,7 @@ fn list_parts() -> Result<()> {
     Ok(())
 }
 
-/// Name, version and licence of the crates that end up in a program; macros do not.
+/// Returns the name, version and licence of each crate that is linked into a program. Proc macros are excluded.
 fn crates(of: &[&str]) -> Result<BTreeSet<String>> {
     let mut cargo = Command::new(env::var("CARGO")?);
     cargo.args([
@@ -59,13 +58,13 @@ fn crates(of: &[&str]) -> Result<BTreeSet<String>> {
         "--edges",
         "normal,no-proc-macro",
     ]);
-    // Clippy's compiler is none that cargo could ask.
+    // Cargo cannot query the compiler through Clippy's wrapper.
     cargo
         .args(["--format", "{p} {l}"])
         .args(of)
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
     let tree = run(&mut cargo)?;
-    // This project's own crates have their folder after the version.
+    // Workspace crates have their path after the version.
     let others = tree.lines().filter(|line| !line.contains(" (/"));
     let part = |line: &str| {
         let mut words = line.trim_end_matches(" (*)").splitn(3, ' ');

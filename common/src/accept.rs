@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::causes::chain;
 
-/// The pause after a failed accept. Most likely, no file descriptor is left.
+/// The delay after a failed accept. The most likely cause is that no file descriptor is left.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A listening socket, TCP or Unix.
@@ -38,12 +38,12 @@ impl Listener for UnixListener {
     }
 }
 
-/// Waits for a connection. A failure is logged, and accepting goes on after a pause. Cancelling this future loses no connection.
+/// Waits for a connection. Failures are logged, and retried after a delay. Cancelling this future loses no connection.
 pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
     loop {
         match listener.try_accept().await {
             Ok(connection) => return connection,
-            // The client gave up before its turn.
+            // The client closed the connection before it was accepted.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
             Err(error) => tracing::warn!(error = %chain(&error), ?listener, "accept a connection"),
         }
@@ -51,7 +51,7 @@ pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
     }
 }
 
-/// Runs `talk` for each connection as a task in `tasks`, until this future is dropped. `talk` gets the client's address.
+/// Spawns a handler in `tasks` for each connection, until this future is dropped. The handler gets the stream and the client's address.
 pub async fn accept<F>(
     listener: &TcpListener,
     tasks: &mut JoinSet<()>,
@@ -69,7 +69,7 @@ where
             }
             (stream, client) = next_connection(listener) => {
                 tasks.spawn(talk(stream, client.ip().to_canonical()));
-                // In a flood, a connection that has lost its place must close before the next connection is accepted.
+                // Yield so that, during a flood, an evicted connection closes before the next one is accepted.
                 yield_now().await;
             }
         }

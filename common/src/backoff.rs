@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// Delays of one object that fails again and again.
+/// The retry delays of one operation that keeps failing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     base: Duration,
@@ -20,7 +20,7 @@ impl Backoff {
         }
     }
 
-    /// The next delay. `chance` is a fresh random number: half of the delay is fixed, half is random.
+    /// The next delay. Half of it is fixed, and half is jitter. `chance` must be a fresh random number.
     pub fn next(&mut self, chance: u32) -> Duration {
         let full = self.base.saturating_mul(1 << self.failures.min(16)).min(self.cap);
         self.failures = self.failures.saturating_add(1);

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::iter::successors;
 
-/// The error and its causes, separated by colons. A cause that the text already names is not repeated.
+/// Formats the error and its causes, separated by colons. A cause that the text already contains is not repeated.
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     chain_without(error, |_| false)
 }

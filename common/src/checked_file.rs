@@ -9,19 +9,19 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use crate::blocking::in_place;
 use crate::disk;
 
-/// What a damaged file is called from then on.
+/// File extension for damaged files.
 const ASIDE: &str = "damaged";
 
-/// What is in a file.
+/// The result of reading a file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Content {
     Missing,
     Whole(Vec<u8>),
-    /// What it holds is not what was written, or the disk does not give it back: the reason.
+    /// The file is corrupt or unreadable. Holds the reason.
     Damaged(String),
 }
 
-/// Reads a file that [`write()`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
+/// Reads a file that [`write()`] made. Every error but a missing file counts as damage, because callers handle them all alike.
 pub fn read(path: &Path) -> Content {
     let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,
@@ -53,7 +53,7 @@ pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
     in_place(|| replace(path, &bytes))
 }
 
-/// Keeps a damaged file for whoever wants to look at it, in place of an earlier one. Answers its new name.
+/// Renames a damaged file for later analysis, replacing an earlier one. Returns the new path.
 ///
 /// # Errors
 /// The file stays where it is.
@@ -66,7 +66,7 @@ pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// The damaged files that are kept in a folder.
+/// Lists the retained damaged files in a directory.
 pub fn kept_aside(folder: &Path) -> Vec<PathBuf> {
     let mut files = disk::list(folder).unwrap_or_default();
     files.retain(|path| path.extension().is_some_and(|extension| extension == ASIDE));
@@ -116,7 +116,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger.pb");
         write(&path, b"old", false).unwrap();
-        // Where the new content would be written first.
+        // The new content would be written to this temporary path first.
         fs::create_dir(dir.path().join("ledger.pb.new")).unwrap();
         assert!(write(&path, b"new", false).is_err());
         assert_eq!(read(&path), Content::Whole(b"old".to_vec()));

@@ -1,7 +1,6 @@
-//! Changes files and folders so that the change survives a power cut. All functions block.
+//! Changes files and directories so that the change survives a power loss. All functions block.
 //!
-//! A new or removed name is durable only after an fsync of its folder (fsync(2)), so the functions here sync the folder too. Tests
-//! put a simulated disk under these functions ([`simulate`]).
+//! A new or removed name is durable only after an fsync of its directory (fsync(2)), so these functions sync the directory too. Tests can substitute a simulated disk with [`simulate`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -15,19 +14,19 @@ use crate::tree::remove_tree;
 /// The system calls that this module needs. No method syncs anything unless its description says so.
 pub trait Disk: Send + Sync {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
-    /// The size of a file in bytes. The size of a folder has no meaning.
+    /// Returns the size of a file in bytes. For a directory, the result is meaningless.
     fn size(&self, path: &Path) -> io::Result<u64>;
-    /// The paths of a folder's entries.
+    /// Returns the paths of a directory's entries.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
     /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the content but not the name.
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()>;
-    /// Creates one folder with mode 0700.
+    /// Creates one directory with mode 0700.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder and its content.
+    /// Removes a directory and its contents.
     fn remove_folder(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a folder durable.
+    /// Makes the entries of a directory durable.
     fn sync_folder(&self, path: &Path) -> io::Result<()>;
 }
 
@@ -59,27 +58,26 @@ pub fn exists(path: &Path) -> bool {
     size(path).is_ok()
 }
 
-/// The paths of a folder's entries, in no particular order.
+/// Returns the paths of a directory's entries, in no particular order.
 pub fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
     disk_of(folder).list(folder)
 }
 
-/// The name under which a file is written before it replaces `path`. Each file has its own: `raft.key` has `raft.key.new`.
+/// Returns the temporary path to which a file is written before it replaces `path`. For `raft.key`, it is `raft.key.new`.
 pub fn draft_of(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
-/// Replaces or creates a file with mode 0600. After a power cut, the file has the old or the new content. The new content is durable
-/// when this function returns. Two threads must not replace the same file at the same time.
+/// Replaces or creates a file with mode 0600. After a power loss, the file has either the old or the new content. The new content is durable when this function returns. Two threads must not replace the same file at the same time.
 ///
 /// # Errors
-/// The file has the old content, or the new content if only the last sync failed.
+/// After an error, the file has the old content, or the new content if only the last sync failed.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     put(path, content, true)?;
     sync_name(path)
 }
 
-/// Like [`replace`], but syncs nothing. The file survives a crash of the process. After a power cut it may be damaged.
+/// Like [`replace`], but syncs nothing. The file survives a process crash, but may be damaged after a power loss.
 pub fn replace_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
     put(path, content, false)
 }
@@ -89,11 +87,11 @@ fn put(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
     or_empty(disk.remove_file(&draft))?;
     let written = disk.create(&draft, content, durable);
     let placed = written.and_then(|()| disk.rename(&draft, path));
-    // The draft may hold the last free bytes of a full disk.
+    // Remove the temporary file, because it may occupy the last free bytes of a full disk.
     if placed.is_err()
         && let Err(error) = or_empty(disk.remove_file(&draft))
     {
-        tracing::debug!(path = %draft.display(), error = %crate::chain(&error), "cannot remove a draft");
+        tracing::debug!(path = %draft.display(), error = %crate::chain(&error), "cannot remove a temporary file");
     }
     placed
 }
@@ -108,7 +106,7 @@ fn folder_of(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-/// Moves a file or a folder durably.
+/// Renames a file or a directory durably.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     disk_of(from).rename(from, to)?;
     sync_name(to)?;
@@ -118,19 +116,19 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file durably. A missing file is no error.
+/// Removes a file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> io::Result<()> {
     or_empty(disk_of(path).remove_file(path))?;
     or_empty(sync_name(path))
 }
 
-/// Removes a folder and its content durably. A missing folder is no error. After a power cut, a part of the content may remain.
+/// Removes a directory and its contents durably. A missing directory is not an error. After a power loss, some of the contents may remain.
 pub fn remove_folder(path: &Path) -> io::Result<()> {
     or_empty(disk_of(path).remove_folder(path))?;
     or_empty(sync_name(path))
 }
 
-/// Creates a folder and its missing parents durably, with mode 0700. An existing folder is no error.
+/// Creates a directory and its missing parents durably, with mode 0700. An existing directory is not an error.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     if exists(path) {
         return Ok(());

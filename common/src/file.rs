@@ -1,9 +1,9 @@
-//! The error of an operation on a file, and a way to treat a missing file as no error.
+//! The error type for file operations, and helpers that tolerate a missing file.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A failed operation on a file or folder.
+/// A failed operation on a file or directory.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {path}: {source}")]
 pub struct FileError {
@@ -14,7 +14,7 @@ pub struct FileError {
 
 /// Adds the operation and the path to the error of a system call.
 pub trait FileContext<T> {
-    /// `operation` stands before the path in the message, for example "read the keys".
+    /// `operation` precedes the path in the message, for example "read the keys".
     fn on_file(self, operation: &str, path: impl AsRef<Path>) -> Result<T, FileError>;
 }
 
@@ -36,7 +36,7 @@ pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Like [`if_found`], for a missing file that equals an empty or a removed file.
+/// Like [`if_found`], but returns the default value. Use it where a missing file is equivalent to an empty or removed one.
 pub fn or_empty<T: Default>(result: io::Result<T>) -> io::Result<T> {
     if_found(result).map(Option::unwrap_or_default)
 }

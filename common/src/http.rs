@@ -10,8 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::causes::chain;
 
-/// Sends the only request of a connection and returns the head of the answer. The body streams, and dropping the body closes the
-/// connection. The caller may upgrade the connection.
+/// Sends a single request on the connection, and returns once the response head arrives. The body is streamed, and dropping it closes the connection. The caller may upgrade the connection.
 pub async fn speak<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -20,7 +19,7 @@ where
     open(stream).await?.send_request(request).await
 }
 
-/// Prepares a connection for several requests. The connection ends when the sender is dropped and the last answer was read.
+/// Prepares a connection for several requests. The connection closes once the sender is dropped and the last response has been read.
 pub async fn open<S, B>(stream: S) -> hyper::Result<SendRequest<B>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,

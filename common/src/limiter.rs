@@ -1,10 +1,9 @@
-//! Shares a limited number of *places* among clients, so that no client can keep the others out. A place is an open connection or a
-//! pending query. All listeners of the agent use this crate.
+//! Shares a limited number of permits among clients, so that no client can lock the others out. A permit stands for an open connection or a pending query. All listeners of the agent use this crate.
 //!
 //! In reading order:
 //! - [`core::source`] groups addresses into clients and networks.
-//! - [`core::table`] chooses what to evict when all places are taken.
-//! - [`Places`] applies these rules to async tasks, which end when they lose their place.
+//! - [`core::table`] chooses what to evict when all permits are taken.
+//! - [`Places`] applies these rules to async tasks, which end when their permit is evicted.
 
 pub mod core;
 mod io;

@@ -1,7 +1,6 @@
 //! Removes a directory tree of any depth.
 //!
-//! `std::fs::remove_dir_all` uses a stack frame and a file descriptor for each level, so a container can crash it with nested folders.
-//! This module keeps its position on the heap and returns to a parent through `..`, as GNU `fts` does.
+//! `std::fs::remove_dir_all` uses a stack frame and a file descriptor for each level, so a container can crash it with deeply nested directories. This module keeps its position on the heap and returns to a parent through `..`, as GNU `fts` does.
 
 use std::ffi::CString;
 use std::io;
@@ -13,18 +12,18 @@ use rustix::io::Errno;
 
 use crate::file::{if_found, or_empty};
 
-/// A folder between the root and the current folder.
+/// A directory on the path from the root to the current directory.
 struct Level {
-    /// The device and inode number of the folder.
+    /// The directory's device and inode number.
     id: (u64, u64),
-    /// The subfolders that still exist. The walk is inside the last one, unless this is the current folder.
+    /// The subdirectories that still exist. For an ancestor of the current directory, the walk is inside the last one.
     subfolders: Vec<CString>,
 }
 
-/// Removes a folder and its content, like `std::fs::remove_dir_all`. Follows no symbolic link, and syncs nothing.
+/// Removes a directory and its contents, like `std::fs::remove_dir_all`. Does not follow symbolic links, and syncs nothing.
 ///
 /// # Errors
-/// `NotFound` only if `path` itself is missing. Also fails if another program moves a folder that is being emptied.
+/// Returns `NotFound` only if `path` itself is missing. Also fails if another program moves a directory that is being emptied.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     if std::fs::symlink_metadata(path)?.is_symlink() {
         return std::fs::remove_file(path);
@@ -58,7 +57,7 @@ fn remove_content(mut current: OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Unlinks all entries of a folder except its subfolders.
+/// Unlinks all entries of a directory except its subdirectories.
 fn remove_files(folder: &OwnedFd) -> io::Result<Level> {
     let mut subfolders = Vec::new();
     for entry in Dir::new(folder.try_clone()?)? {
@@ -77,7 +76,7 @@ fn remove_files(folder: &OwnedFd) -> io::Result<Level> {
     Ok(Level { id, subfolders })
 }
 
-/// The `..` of a folder that was moved may be outside the tree, where nothing must be removed.
+/// Opens `..` and checks that it is the expected parent. If the directory was moved, `..` may be outside the tree, where nothing must be removed.
 fn open_parent(folder: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
     match if_found(open_folder(folder, c".."))? {
         Some(parent) if id_of(&parent)? == expected => Ok(parent),

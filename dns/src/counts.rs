@@ -2,18 +2,18 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What became of a query.
+/// How a query was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The swarm's own names answered it.
+    /// The query was answered from the swarm's own names.
     Table,
-    /// Another server had answered it before.
+    /// The query was answered from the cache of upstream answers.
     Cache,
-    /// Another server answered it.
+    /// An upstream server answered the query.
     Upstream,
-    /// No other server answered it.
+    /// No upstream server answered the query.
     Failed,
-    /// Too many questions were under way.
+    /// The query was rejected because too many were pending.
     Refused,
 }
 
@@ -37,7 +37,7 @@ impl Outcome {
     }
 }
 
-/// Since the server started.
+/// The number of queries per outcome since the server started.
 #[derive(Debug, Default)]
 pub struct Counts([AtomicU64; Outcome::ALL.len()]);
 

@@ -1,5 +1,4 @@
-//! Fuzzes the DNS servers. Each input is sent as a query by containers and by a client outside the swarm. It is also read as the
-//! answer of an upstream server, which is cached and passed on to a container.
+//! Fuzzes the DNS servers. Each input is sent as a query by containers and by a client outside the swarm. It is also parsed as the response of an upstream server, which is cached and forwarded to a container.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

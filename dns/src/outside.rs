@@ -24,19 +24,19 @@ pub use crate::io::outside::Busy;
 use crate::io::outside::{Answers, Sockets};
 use crate::zones::Zones;
 
-/// Between two attempts to get a port that another process has.
+/// Delay between attempts to bind a port that another process holds.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Where the server answers, and why it does not elsewhere.
+/// The addresses that the server listens on, and the bind errors of the others.
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
     pub addresses: BTreeSet<IpAddr>,
     pub busy: Vec<Arc<Busy>>,
 }
 
-/// A running server. It ends when this is dropped.
+/// A running server for clients outside the swarm. Dropping it stops the server.
 pub struct Outside {
-    /// Absent only while it ends.
+    /// Always `Some`, except during drop.
     channels: Option<Channels>,
     standing: watch::Receiver<Standing>,
     thread: Option<JoinHandle<()>>,
@@ -48,10 +48,10 @@ struct Channels {
 }
 
 impl Outside {
-    /// `tls`: for connections to port 853; it chooses the certificate.
+    /// Starts the server. `tls` configures port 853, and chooses the certificate.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// Fails if the thread cannot be started.
     pub fn start(tls: Arc<ServerConfig>) -> io::Result<Outside> {
         let channels = Channels {
             addresses: watch::Sender::default(),
@@ -77,7 +77,7 @@ impl Outside {
         })
     }
 
-    /// From now on it answers this, and on these addresses.
+    /// Sets the addresses to listen on and the zones to serve.
     pub fn tell(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
         if let Some(channels) = &self.channels {
             channels.catalog.send_replace(Arc::new(catalog::build(zones)));
@@ -95,7 +95,7 @@ impl Outside {
 }
 
 impl Drop for Outside {
-    /// When it returns, the ports are free.
+    /// Waits for the thread to end, so that the ports are free afterwards.
     fn drop(&mut self) {
         self.channels = None;
         if let Some(thread) = self.thread.take()
@@ -106,7 +106,7 @@ impl Drop for Outside {
     }
 }
 
-/// Why these addresses could not be answered on; takes their ports for a moment.
+/// Binds the ports on these addresses briefly as a test, and returns the errors.
 pub fn try_ports(addresses: &BTreeSet<IpAddr>) -> Vec<Busy> {
     let tried = addresses.iter().map(|address| Sockets::bind(*address));
     tried.filter_map(Result::err).collect()
@@ -120,7 +120,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    /// Until nobody tells it addresses any more.
+    /// Keeps the listeners in sync with the desired addresses, until the channel closes.
     async fn run(&mut self, mut wanted: watch::Receiver<BTreeSet<IpAddr>>) {
         loop {
             let addresses = wanted.borrow_and_update().clone();
@@ -140,7 +140,7 @@ impl Keeper {
         }
     }
 
-    /// Answers exactly there, as far as others let it.
+    /// Opens and closes sockets to match `addresses`. Returns the errors for ports that could not be bound.
     fn keep(&mut self, addresses: &BTreeSet<IpAddr>) -> Vec<Arc<Busy>> {
         self.servers.retain(|address, _| addresses.contains(address));
         let mut busy = Vec::new();

@@ -19,7 +19,7 @@ use crate::io::{send_buffer, tcp, udp};
 use crate::service::{Origin, Service};
 use crate::table::Table;
 
-/// What is under way gets this long when the server stops.
+/// How long queries in flight may take to finish when the server stops.
 const GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -41,14 +41,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `bind` over UDP and TCP and answers from whatever table is the latest. The latest
-    /// `upstreams` are asked in order for names that are not in the table; the server's own address among
-    /// them is left out. With port 0 the system chooses one, the same for both transports.
+    /// Listens on `bind` over UDP and TCP, and answers from the latest `table`. Names that are not in the table are forwarded to the latest `upstreams`, in order, skipping the server's own address. With port 0, the system chooses one port for both transports.
     ///
     /// Call it within a tokio runtime.
     ///
     /// # Errors
-    /// When the address is not on this node yet or the port is taken; nothing is left listening then.
+    /// Fails if the address is not on this node yet or the port is taken. Nothing is left listening then.
     pub fn start(
         bind: SocketAddr,
         table: watch::Receiver<Arc<Table>>,
@@ -74,20 +72,20 @@ impl Server {
         self.handle.clone()
     }
 
-    /// The address it listens on, with the port the system chose if it was asked to.
+    /// Returns the listening address, with the port that the system chose for port 0.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// What became of the queries so far.
+    /// Returns the query counters.
     pub fn counts(&self) -> Arc<Counts> {
         Arc::clone(&self.handle.service.counts)
     }
 
-    /// Takes no more queries, gives those under way a second, and ends.
+    /// Stops accepting queries, waits up to a second for those in flight, and shuts down.
     pub async fn stop(mut self) {
         self.handle.stop.cancel();
-        // Running out of time is no failure: dropping the tasks ends what is left.
+        // A timeout is not an error: the remaining tasks are aborted.
         let finished = timeout(GRACE, async { while self.tasks.join_next().await.is_some() {} }).await;
         if finished.is_err() {
             self.tasks.abort_all();
@@ -141,7 +139,7 @@ impl Sockets {
     /// Binds in the network namespace of the calling thread. Call it within a tokio runtime.
     ///
     /// # Errors
-    /// When the address does not exist or the port is taken.
+    /// Fails if the address does not exist or the port is taken.
     pub fn bind(address: SocketAddr) -> Result<Self, ServerError> {
         let udp = bind_udp(address).map_err(|source| ServerError::Bind {
             address,

@@ -19,7 +19,7 @@ use crate::table::{Inside, Table};
 /// How a listener identifies its clients.
 #[derive(Clone, Debug)]
 pub enum Origin {
-    /// By the source address of each query.
+    /// The client is the source address of each query.
     Source,
     /// The listener is inside one container, which has this address in the table.
     Container(watch::Receiver<IpAddr>),
@@ -34,7 +34,7 @@ impl Origin {
     }
 }
 
-/// What all listeners share.
+/// The state that all listeners share.
 #[derive(Debug)]
 pub struct Service {
     table: watch::Receiver<Arc<Table>>,
@@ -43,21 +43,21 @@ pub struct Service {
     pub counts: Arc<Counts>,
 }
 
-/// The outcome of the part that never waits.
+/// The result of the non-blocking first phase of handling a query.
 #[derive(Debug)]
 pub enum First {
     Nothing,
     Reply(Vec<u8>),
-    /// Upstream has to be asked, which takes time: finish it in a task of its own.
+    /// The query must be forwarded upstream, which takes time. Finish it in a separate task.
     Pending(Box<Pending>),
 }
 
-/// A query with its place among the questions that are asked upstream.
+/// A query that holds a slot for being forwarded upstream.
 #[derive(Debug)]
 pub struct Pending {
     request: Request,
     upstream: Arc<Upstream>,
-    /// The client's own server.
+    /// The client's own DNS server, if it has one.
     own: Option<Inside>,
     counts: Arc<Counts>,
     place: Place,
@@ -73,13 +73,12 @@ impl Service {
         }
     }
 
-    /// What is answered from now.
+    /// Returns the current table.
     pub fn table(&self) -> Arc<Table> {
         self.table.borrow().clone()
     }
 
-    /// Answers what can be answered at once. A question for upstream that gets no place is
-    /// answered SERVFAIL: the client's resolver tries again, and nothing piles up here.
+    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with SERVFAIL: the client's resolver retries, and nothing piles up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> First {
         let table = self.table();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
@@ -116,7 +115,7 @@ impl Service {
 }
 
 impl Pending {
-    /// Asks upstream; ends within seconds.
+    /// Forwards the query and returns the reply. Takes a few seconds at most.
     pub async fn finish(self) -> Vec<u8> {
         let asking = async {
             match &self.own {

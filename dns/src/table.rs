@@ -10,21 +10,20 @@ use std::path::PathBuf;
 /// Everything the DNS of one node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Who may ask, by the source address of the query. A container on two networks stands here twice,
-    /// with equal values. IPv4 addresses are plain, never IPv4-mapped.
+    /// The clients that may send queries, by source address. A container on two networks has two equal entries. IPv4 addresses are plain, never IPv4-mapped.
     pub clients: BTreeMap<IpAddr, Client>,
     /// The networks, by network id.
     pub networks: BTreeMap<String, Zone>,
 }
 
-/// One local endpoint that asks.
+/// A local endpoint that sends queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// Ids of its networks in search order.
+    /// The ids of the client's networks, in search order.
     pub networks: Vec<String>,
-    /// It has internal networks only: its questions never leave the node (CVE-2024-29018).
+    /// Whether the client has only internal networks. Its queries then never leave the node (CVE-2024-29018).
     pub internal_only: bool,
-    /// Asked for what is not in the table, in place of the node's servers.
+    /// The client's own DNS server. It replaces the node's upstreams for names that are not in the table.
     pub own: Option<Inside>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
@@ -32,8 +31,7 @@ pub struct Client {
     pub links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// A name server that is asked from inside a container's network namespace: it sees the container ask, and may be one
-/// that only the container reaches.
+/// A name server that is queried from inside a container's network namespace. It sees the container as the client, and may be reachable only from there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inside {
     pub namespace: PathBuf,
@@ -45,8 +43,7 @@ pub struct Inside {
 pub struct Zone {
     /// The network's name, for the `name.network` form.
     pub name: String,
-    /// Addresses by name: services, aliases, `tasks.NAME`, containers. Keys are in lower case without a
-    /// trailing dot. A name with no address is known all the same: it answers "no data" and is not forwarded.
+    /// Addresses by name: services, aliases, `tasks.NAME`, containers. Keys are in lower case without a trailing dot. A name without addresses still exists: it gets a "no data" answer and is not forwarded.
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Name by address, without the network's name.
     pub reverse: BTreeMap<IpAddr, String>,

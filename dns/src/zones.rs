@@ -11,20 +11,20 @@ pub const SERVER: &str = "skep-dns";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Zones(pub(crate) BTreeMap<String, Names>);
 
-/// Names of a zone, without the zone's own: `web`, and nothing for the zone itself.
+/// The names of a zone, relative to the zone, such as `web`. The empty string is the zone's apex.
 pub type Names = BTreeMap<String, Entry>;
 
-/// What a name stands for. One with neither is there all the same: it has no data, but others below it may.
+/// The records of a name. A name without records still exists, because names below it may have records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     pub addresses: Vec<IpAddr>,
     pub ports: Vec<Port>,
 }
 
-/// A port that is published (SRV).
+/// A published port, served as an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Port {
-    /// Of the same zone.
+    /// The target host, relative to the same zone.
     pub host: String,
     pub number: u16,
 }
@@ -39,11 +39,11 @@ impl Zones {
             .or_default();
     }
 
-    /// Adds to what the name stands for, in a zone that is there.
+    /// Adds records to a name. Does nothing if the zone does not exist.
     pub fn add(&mut self, zone: &str, name: &str, entry: Entry) {
         let Some(names) = self.0.get_mut(zone) else { return };
         let name = name.to_ascii_lowercase();
-        // Who asks for a name between two others must not hear that there is nothing below it (RFC 8020).
+        // Create the empty non-terminals. An NXDOMAIN for them would mean that nothing exists below them (RFC 8020).
         for (dot, _) in name.match_indices('.') {
             names.entry(name[dot + 1..].to_string()).or_default();
         }

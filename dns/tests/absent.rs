@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 53);
-/// Asks for the IPv4 address of `web`. Any reply will do, also a refusal.
+/// A query for the IPv4 address of `web`. Any response will do, including REFUSED.
 const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
 
 /// Moves this thread to a network 192.0.2.0/24 in which nobody answers ARP.

@@ -119,9 +119,7 @@ async fn ask_on(stream: &mut TcpStream, message: &Message) -> Message {
     Message::from_vec(&reply).unwrap()
 }
 
-/// Answers A questions with 192.0.2.1 and counts them. Names that begin with `big` are truncated over
-/// UDP, and those with `fold` come back in lower case: both must be asked again over TCP. Names that begin with
-/// `silent` get no answer.
+/// Starts an upstream server that responds to A queries with 192.0.2.1, and counts them. Names that begin with `big` are truncated over UDP, and those with `fold` come back in lower case. Both must be retried over TCP. Names that begin with `silent` get no response.
 async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
     let (listener, socket) = loop {
         let listener = TcpListener::bind((loopback(54), 0)).await.unwrap();
@@ -235,7 +233,7 @@ async fn a_new_table_answers_at_once() {
 #[tokio::test]
 async fn other_names_are_forwarded_and_kept_for_a_while() {
     let (address, count) = upstream().await;
-    // The first upstream is dead: its port answers with ICMP at once.
+    // The first upstream is dead: its port responds with ICMP at once.
     let dead = UdpSocket::bind((loopback(55), 0))
         .await
         .unwrap()
@@ -294,7 +292,7 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
         1
     );
     assert_eq!(own_count.load(Ordering::Relaxed), 0, "it was in the table");
-    // The second one is on internal networks only; nothing is kept; and TCP goes there, too.
+    // The second container is on internal networks only. Nothing is cached, and TCP queries go to the same server.
     for (client, name) in [
         (11, "example.com."),
         (12, "example.com."),
@@ -328,13 +326,13 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
         .await
         .unwrap()
         .unwrap();
-    // One client takes all of its places upstream ...
+    // One client uses all of its upstream permits ...
     let flood = UdpSocket::bind((loopback(11), 0)).await.unwrap();
     for number in 0..200 {
         let question = query(&format!("n{number}.example.com."), RecordType::A);
         flood.send_to(&question.to_vec().unwrap(), at).await.unwrap();
     }
-    // ... and still has its own names.
+    // ... and can still resolve swarm names.
     assert_eq!(
         ask_udp(at, 11, &query("web.", RecordType::A)).await.answers.len(),
         1
@@ -354,7 +352,7 @@ async fn containers_that_wait_for_a_silent_server_leave_room_for_others() {
             let question = query(&format!("silent{number}.example.com."), RecordType::A);
             flood.send_to(&question.to_vec().unwrap(), at).await.unwrap();
         }
-        // The server has read the flood when this is answered.
+        // Once this query has its response, the server has read the flood.
         ask_udp(at, client, &query("web.", RecordType::A)).await;
     }
     let reply = ask_udp(at, 11, &query("example.com.", RecordType::A)).await;
@@ -382,7 +380,7 @@ async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
         ask_on(&mut stream, &query("web.", RecordType::A)).await;
         open.push(stream);
     }
-    // The connection that was silent longest makes room.
+    // The connection that was idle longest is evicted.
     ask_on(&mut open[0], &query("web.", RecordType::A)).await;
     let mut newest = connect(server.local_addr(), 11).await;
     ask_on(&mut newest, &query("web.", RecordType::A)).await;
@@ -391,7 +389,7 @@ async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
     ask_on(&mut open[0], &query("web.", RecordType::A)).await;
     let mut other = connect(server.local_addr(), 12).await;
     ask_on(&mut other, &query("db.", RecordType::A)).await;
-    // A frame of nothing is not a query: the connection ends.
+    // An empty frame is not a query, so the connection is closed.
     open[0].write_all(&[0, 0]).await.unwrap();
     assert_eq!(
         timeout(PATIENCE, open[0].read(&mut [0; 1]))

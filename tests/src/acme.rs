@@ -23,10 +23,10 @@ const MANAGEMENT: u16 = 15000;
 const DNS: u16 = 8053;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where it is, and where it looks for proofs.
+/// The server's own address, and the ports on which it validates challenges.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
-    /// Its own. On loopback, each server needs another one.
+    /// The server's own address. On loopback, each server needs a different one.
     pub address: Ipv4Addr,
     pub names_lead_to: Ipv4Addr,
     /// For http-01: 80, except on loopback.
@@ -91,7 +91,7 @@ impl AcmeServer {
         server.spawn("dns", dns)?;
         let mut pebble = run("pebble");
         pebble.arg("-config").arg(config).args(["-dnsserver", &at(DNS)]);
-        // It would wait for some seconds before it looks, forget nonces, and remember proofs, all by chance.
+        // By default, pebble randomly delays validations, rejects nonces and reuses authorizations.
         pebble.args(["-strict"]).envs([
             ("PEBBLE_VA_NOSLEEP", "1"),
             ("PEBBLE_WFE_NONCEREJECT", "0"),
@@ -111,12 +111,12 @@ impl AcmeServer {
         format!("https://{}:{PORT}/dir", self.place.address)
     }
 
-    /// In PEM, for `skep.gateway.acme-ca`.
+    /// Returns the root certificates in PEM, for `skep.gateway.acme-ca`.
     pub fn roots(&self) -> &str {
         &self.roots
     }
 
-    /// What it has printed so far: each request, and what it found when it looked for a proof.
+    /// Returns the server's output so far: each request, and the result of each validation.
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.join("pebble.log")).unwrap_or_default()
     }
@@ -139,7 +139,7 @@ impl AcmeServer {
         Ok(())
     }
 
-    /// `sockets`: /proc/net/tcp, where addresses are little-endian and 0A is a socket that listens (proc(5)).
+    /// `sockets` is the content of /proc/net/tcp. Its addresses are little-endian, and state 0A means listening (proc(5)).
     fn is_listening(&self, sockets: &str) -> bool {
         let own = format!(
             "{:08X}:{PORT:04X} 00000000:0000 0A",
@@ -152,7 +152,7 @@ impl AcmeServer {
 impl Drop for AcmeServer {
     fn drop(&mut self) {
         for program in &mut self.programs {
-            // In the namespaces of others, the program is the child of the `nsenter` that was started.
+            // In other namespaces, the program is the child of the `nsenter` that was started.
             let inner = Process::child_of(program.id());
             let pid = inner.map_or_else(
                 |_| i32::try_from(program.id()).unwrap_or_default(),

@@ -1,5 +1,4 @@
-//! Sends requests from a client outside the swarm. Each result says which server answered and how long the request took, or gives the
-//! error. This file also decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
+//! Sends requests from a client outside the swarm. Each result names the server that responded and the request's duration, or the error. This file also decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -22,7 +21,7 @@ use crate::space::Space;
 #[derive(Clone, Debug, Deserialize)]
 pub struct Reply {
     pub n: usize,
-    /// When it was sent, from the first request on.
+    /// When the request was sent, relative to the first request.
     pub at_ms: u64,
     /// When it was sent, in Unix time.
     pub unix_ms: u128,
@@ -40,7 +39,7 @@ pub struct Reply {
     pub detail: String,
 }
 
-/// What the test server said: its own name and whom it saw.
+/// The test server's response: its own name, and the client address that it saw.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Seen {
     pub hostname: String,
@@ -51,7 +50,7 @@ pub struct Seen {
 }
 
 impl Reply {
-    /// The test server's answer.
+    /// Parses the test server's response.
     pub fn seen(&self) -> Result<Seen> {
         if !self.ok {
             bail!(
@@ -66,8 +65,7 @@ impl Reply {
     }
 }
 
-/// Requests that failed for no fault of the node that was gone at `killed` (Unix time in ms), and how many were under way
-/// then: a connection to a task on a node that dies cannot be saved, only ended.
+/// Returns the failed requests that the node's death at `killed` (Unix time in ms) does not explain, and the number of requests that were in flight then. A connection to a task on a dying node cannot be saved, only ended.
 pub fn failed_after(replies: &[Reply], killed: u128) -> (Vec<&Reply>, usize) {
     let under_way =
         |reply: &&Reply| reply.unix_ms <= killed && reply.unix_ms as f64 + reply.ms >= killed as f64;
@@ -95,7 +93,7 @@ fn parse(text: &str) -> Result<Vec<Reply>> {
         .collect()
 }
 
-/// How many requests each server (by host name) answered; an error if one of them failed.
+/// Counts the requests that each server handled, by host name. Fails if a request failed.
 pub fn count_by_host(replies: &[Reply]) -> Result<BTreeMap<String, usize>> {
     let mut counts = BTreeMap::new();
     for reply in replies {
@@ -111,7 +109,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client in namespaces that are plugged in already.
+    /// Creates a client in namespaces that are already connected to the switch.
     pub fn new(space: Space, testbox: PathBuf) -> Self {
         Self { space, testbox }
     }
@@ -124,13 +122,13 @@ impl Client {
         &self.space
     }
 
-    /// A program in the client's namespaces.
+    /// Runs a program in the client's namespaces.
     pub fn exec(&self, arguments: &[&str]) -> Result<Output> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         command::run(self.space.command(program).args(rest), Duration::from_secs(120))
     }
 
-    /// skep-testbox in the client's namespaces.
+    /// Runs skep-testbox in the client's namespaces.
     pub fn testbox(&self, arguments: &[&str]) -> Result<Output> {
         command::run(
             self.space.command(&self.testbox).args(arguments),
@@ -138,12 +136,12 @@ impl Client {
         )
     }
 
-    /// `count` requests, one after the other, each with its own connection and 5 s to be answered.
+    /// Sends `count` requests one after the other, each on its own connection and with a timeout of 5 s.
     pub fn get(&self, url: &str, count: usize) -> Result<Vec<Reply>> {
         replies(&self.testbox(&["get", url, "--count", &count.to_string()])?)
     }
 
-    /// Starts `count` requests in the background, one every `interval`, whatever becomes of the others.
+    /// Starts `count` requests in the background, one every `interval`, without waiting for earlier ones.
     pub fn start_get(&self, url: &str, count: usize, interval: Duration, timeout: Duration) -> Result<Load> {
         let (count, interval, timeout) = (
             count.to_string(),
@@ -168,7 +166,7 @@ impl Client {
         Load::spawn(self.command(arguments))
     }
 
-    /// Starts a program in the client's namespaces in the background; it ends when what is returned is dropped.
+    /// Starts a program in the client's namespaces in the background. Dropping the result kills it.
     pub fn start_program(&self, arguments: &[&str]) -> Result<Load> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         let mut command = self.space.command(program);
@@ -184,7 +182,7 @@ impl Client {
     }
 }
 
-/// Requests under way, or a server; it ends when this is dropped.
+/// A background process, such as a load generator or a server. Dropping it kills the process.
 pub struct Load {
     child: Child,
     stdout: BufReader<ChildStdout>,
@@ -210,7 +208,7 @@ impl Load {
         Ok(line)
     }
 
-    /// Tells a program that knows SIGTERM to come to its end.
+    /// Sends SIGTERM to the program.
     pub(crate) fn tell_to_end(&self) -> Result<()> {
         let program = Process::child_of(self.child.id())?;
         kill(Pid::from_raw(program.pid), Signal::SIGTERM).context("end of a program of the client")
@@ -231,7 +229,7 @@ impl Load {
         parse(&self.output()?)
     }
 
-    /// Waits for the end; what was printed.
+    /// Waits for the program to exit, and returns its output.
     pub fn output(mut self) -> Result<String> {
         let mut text = String::new();
         self.stdout
@@ -244,7 +242,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // The program is the child of the nsenter that was started; if it is gone, it has ended.
+        // The program is the child of the `nsenter` that was started. If there is no child, the program has exited.
         if let Ok(program) = Process::child_of(self.child.id())
             && let Err(error) = kill(Pid::from_raw(program.pid), Signal::SIGKILL)
         {

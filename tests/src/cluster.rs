@@ -33,7 +33,7 @@ pub struct Builder {
     agent_options: Vec<String>,
 }
 
-/// A switch, a client and nodes. Dropping it removes everything, after a panic too; Ctrl-C does as well.
+/// A switch, a client and nodes. Everything is removed on drop, after a panic, and on Ctrl-C.
 pub struct Cluster {
     pub client: Client,
     pub nodes: Vec<Node>,
@@ -85,12 +85,12 @@ impl Cluster {
         }
     }
 
-    /// Node `number`, from 1 on, as their names are.
+    /// Returns node `number`. Numbers start at 1, as in the nodes' names.
     pub fn node(&self, number: usize) -> &Node {
         &self.nodes[number - 1]
     }
 
-    /// Kills the first processes of these nodes at the same moment, see [`Node::kill_now`]; the Unix time in ms.
+    /// Kills the first processes of these nodes at the same moment (see [`Node::kill_now`]). Returns the Unix time in ms.
     pub fn kill_now(&self, numbers: &[usize]) -> Result<u128> {
         let times: Result<Vec<u128>> = numbers
             .iter()
@@ -104,7 +104,7 @@ impl Cluster {
         &self.switch
     }
 
-    /// The living nodes.
+    /// Returns the nodes that are running.
     pub fn living(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_alive())
     }
@@ -190,7 +190,7 @@ impl Builder {
         self
     }
 
-    /// This `skep` binary instead of the one that `agent_binary` finds.
+    /// Uses this `skep` binary instead of the one that `agent_binary` finds.
     pub fn agent(mut self, binary: PathBuf) -> Self {
         self.binary = Some(binary);
         self
@@ -202,14 +202,14 @@ impl Builder {
         self
     }
 
-    /// dockerd alone, for comparisons with real Swarm and for tests of the harness.
+    /// Runs only dockerd, for comparisons with real Swarm and for tests of the harness.
     pub fn without_agent(mut self) -> Self {
         self.agent = false;
         self.live_restore = false;
         self
     }
 
-    /// Nodes that may outlive this process, see [`Cluster::keep`].
+    /// Lets the nodes outlive this process. See [`Cluster::keep`].
     pub fn detached(mut self) -> Self {
         self.detached = true;
         self
@@ -312,7 +312,7 @@ pub fn agent_binary() -> Result<PathBuf> {
     path.canonicalize().with_context(|| path.display().to_string())
 }
 
-/// A directory for this run's logs; the oldest of earlier runs go.
+/// Creates a directory for this run's logs, and removes the logs of the oldest runs.
 fn log_directory(run: &Path) -> Result<PathBuf> {
     let root = target_dir().join("clusters");
     let name = run
@@ -344,7 +344,7 @@ fn log_directory(run: &Path) -> Result<PathBuf> {
         .with_context(|| directory.display().to_string())
 }
 
-/// Removes all runs of a label, kept ones as well; how many there were.
+/// Removes all runs with this label, including kept ones. Returns their number.
 pub fn take_down(label: &str) -> Result<usize> {
     let all = runs::list(label);
     for run in &all {

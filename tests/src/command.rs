@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
 
-/// What a finished command left.
+/// The result of a finished command.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The command as a person would type it.
@@ -28,7 +28,7 @@ impl Output {
         self.code == 0
     }
 
-    /// Standard output without surrounding blanks; an error that shows everything if the exit code is not 0.
+    /// Returns the trimmed standard output. If the exit code is not 0, returns an error with all output.
     pub fn ok(&self) -> Result<String> {
         if self.code != 0 {
             bail!("{self}");
@@ -36,7 +36,7 @@ impl Output {
         Ok(self.stdout.trim().to_string())
     }
 
-    /// Standard error; an error if the command succeeded.
+    /// Returns the standard error. Fails if the command succeeded.
     pub fn refused(&self) -> Result<String> {
         if self.code == 0 {
             bail!("this was to be refused, but it succeeded: {self}");
@@ -61,7 +61,7 @@ impl fmt::Display for Output {
     }
 }
 
-/// Lines without repetitions, the last ones if there are many: progress bars print the same for minutes.
+/// Removes repeated lines, and keeps only the last lines of a long output. Progress bars print the same line for minutes.
 fn abridged(text: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.dedup();
@@ -77,14 +77,14 @@ fn abridged(text: &str) -> String {
 /// How many lines of a failed command's output its error shows.
 const LINES_SHOWN: usize = 30;
 
-/// A command line for people; only what needs it is quoted.
+/// Formats a command line for display, with quotes only where needed.
 pub fn describe(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let quoted = words.map(|word| quote(&word.to_string_lossy()));
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-/// `word` as a shell needs it.
+/// Quotes `word` for a shell.
 pub fn quote(word: &str) -> String {
     let plain = |character: char| character.is_ascii_alphanumeric() || "-_./:=,@%+".contains(character);
     if !word.is_empty() && word.chars().all(plain) {
@@ -99,7 +99,7 @@ pub fn run(command: &mut Command, deadline: Duration) -> Result<Output> {
     run_showing(command, deadline, &|_| ())
 }
 
-/// As [`run`], with each line handed to `show` when it comes.
+/// Like [`run`], but passes each line to `show` as it arrives.
 pub fn run_showing(
     command: &mut Command,
     deadline: Duration,
@@ -107,7 +107,7 @@ pub fn run_showing(
 ) -> Result<Output> {
     let line = describe(command);
     let (begin, deadline) = (Instant::now(), crate::wait::stretched(deadline));
-    // A process group of its own: what it starts dies with it at the deadline.
+    // The command gets its own process group, so that its children are killed with it at the deadline.
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::Node;
 
-/// After a pause of this length, no more flows of what was just done will come.
+/// If no flow arrives for this long, no more flows of the last action will come.
 const PAUSE: Duration = Duration::from_millis(700);
 
 /// `skep flows --follow` on a node, killed when this is dropped.
@@ -44,10 +44,10 @@ impl Follow {
         Ok(Self { child, lines })
     }
 
-    /// The next flow with these values, each behind its JSON pointer. `None`: there were no flows.
+    /// Returns the next flow that has these values, each given with its JSON pointer. Returns `None` if there were no flows at all.
     ///
     /// # Errors
-    /// When no more come, and none of them was it. Names the last one.
+    /// If the flows stop and none of them matched. The error shows the last flow.
     pub fn find(&self, wanted: &[(&str, &str)]) -> Result<Option<Value>> {
         let mut last = None;
         while let Ok(line) = self.lines.recv_timeout(PAUSE) {
@@ -85,7 +85,7 @@ impl Drop for Follow {
     }
 }
 
-/// Whether the programs of the node tell of packets: then its agent has their ring of samples in its memory.
+/// Returns whether the node's eBPF programs report packets. In that case, the agent has their sample ring mapped.
 pub fn is_watched(node: &Node) -> Result<bool> {
     let path = format!("/proc/{}/maps", node.agent()?.pid);
     let memory = std::fs::read_to_string(&path).context(path)?;

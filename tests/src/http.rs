@@ -11,17 +11,17 @@ use crate::node::Node;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// An answer, read to its end.
+/// A complete HTTP response.
 #[derive(Clone, Debug)]
 pub struct HttpAnswer {
     pub status: u16,
-    /// Lines of the head, without the first.
+    /// The header lines, without the status line.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
 impl HttpAnswer {
-    /// Empty if absent.
+    /// Returns the header's value, or an empty string.
     pub fn header(&self, name: &str) -> &str {
         let found = self
             .headers
@@ -58,7 +58,7 @@ pub fn request_at(
     let mut stream = UnixStream::connect(path).with_context(|| format!("connect to {path}"))?;
     stream.set_read_timeout(Some(deadline))?;
     let body = body.map(Value::to_string).unwrap_or_default();
-    // HTTP/1.0: the answer is not chunked and ends with the connection.
+    // With HTTP/1.0, the response is not chunked and ends with the connection.
     let head = format!(
         "{method} {target} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()

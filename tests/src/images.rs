@@ -18,7 +18,7 @@ use crate::{command, target_dir};
 
 const BUSYBOX: &str = "/bin/busybox";
 
-/// Path of the archive, made anew when busybox or `testbox` changed.
+/// Returns the path of the image archive. Rebuilds the archive if busybox or `testbox` has changed.
 pub fn archive(testbox: &Path) -> Result<PathBuf> {
     /// The threads of a process share the folder in which the archive is made.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -34,7 +34,7 @@ pub fn archive(testbox: &Path) -> Result<PathBuf> {
     {
         return Ok(archive);
     }
-    // Made aside and renamed, so that runs side by side never load half an archive.
+    // The archive is built under a temporary name and renamed, so that parallel runs never load a partial archive.
     let work = directory.join(format!("make-{}", std::process::id()));
     let result = make(&work, testbox).and_then(|()| {
         fs::rename(work.join("images.tar"), &archive).with_context(|| format!("put {}", archive.display()))
@@ -129,7 +129,7 @@ fn base_files(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A layer and its digest; equal files give equal bytes.
+/// Builds a layer and returns its digest. Equal files give equal bytes.
 fn layer(root: &Path, out: &Path, name: &str) -> Result<String> {
     fs::create_dir_all(out)?;
     let path = out.join(name);
@@ -155,7 +155,7 @@ fn tar(root: &Path, archive: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A directory that `skep-testbox registry` serves: the archive's first image under each of the tags.
+/// Fills a directory for `skep-testbox registry` with the archive's first image, under each of the tags.
 pub fn registry(archive: &Path, directory: &Path, tags: &[&str]) -> Result<()> {
     let (blobs, manifests) = (directory.join("blobs"), directory.join("manifests"));
     fs::create_dir_all(&blobs)?;

@@ -25,7 +25,7 @@ use crate::swarm::Docker;
 use crate::{images, network, testbox, wait};
 
 const BOOT: &str = include_str!("machines/boot.sh");
-/// Until systemd has started all units: other machines boot at the same time.
+/// The timeout for systemd to start all units. Other machines boot at the same time.
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Installing a package restarts Docker.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -44,10 +44,10 @@ pub struct Machines {
 pub struct Machine {
     number: usize,
     name: String,
-    /// Its disk, and what the harness knows of it.
+    /// The directory with the machine's disk and the harness's data about it.
     directory: PathBuf,
     tree: PathBuf,
-    /// Bytes of memory; 0: as much as this machine.
+    /// The memory limit in bytes. 0 means no limit.
     memory: u64,
     testbox: PathBuf,
     run: Arc<Run>,
@@ -55,7 +55,7 @@ pub struct Machine {
     power: Mutex<Option<Power>>,
 }
 
-/// What ends when the machine is switched off.
+/// The state that exists only while the machine is on.
 struct Power {
     network: Space,
     container: Child,
@@ -128,7 +128,7 @@ impl Machines {
         &self.all[number - 1]
     }
 
-    /// The same on all machines at the same time.
+    /// Runs `work` on all machines in parallel.
     pub fn on_all<T: Send>(&self, work: impl Fn(&Machine) -> Result<T> + Sync) -> Result<Vec<T>> {
         std::thread::scope(|scope| {
             let started: Vec<_> = self
@@ -141,7 +141,7 @@ impl Machines {
                     .join()
                     .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             });
-            // All of them end before the first error counts.
+            // All threads finish before the first error is returned.
             ended.collect::<Vec<_>>().into_iter().collect()
         })
     }
@@ -189,10 +189,10 @@ impl Machine {
             .add_process(Process::of(i32::try_from(container.id())?)?)?;
         let found = wait::until("its first process", PATIENCE, || {
             if let Some(status) = container.try_wait()? {
-                // What it said is in the error of the caller.
+                // The caller's error includes the machine's output.
                 return Ok(Some(Err(anyhow!("the machine did not boot: {status}"))));
             }
-            // Before it is there, programs of the script and of systemd-nspawn come and go.
+            // Until systemd runs, processes of the script and of systemd-nspawn come and go.
             let child = Process::child_of(container.id())?;
             let name = fs::read_to_string(format!("/proc/{}/comm", child.pid))?;
             Ok((name.trim() == "systemd").then_some(Ok(child)))
@@ -226,7 +226,7 @@ impl Machine {
         self.wait_for_the_end(power)
     }
 
-    /// As the administrator reboots it: systemd ends all units in order.
+    /// Reboots as an administrator would: systemd stops all units in order.
     pub fn reboot(&self) -> Result<()> {
         self.run(&["systemctl", "--no-block", "poweroff"])?.ok()?;
         let power = self.power.lock().take();
@@ -248,17 +248,17 @@ impl Machine {
             .with_context(|| format!("end of the network of {}", self.name))
     }
 
-    /// A command in the machine, which must end by itself. Only this machine's own settings count there.
+    /// Runs a command in the machine, with only the machine's own settings. The command must exit by itself.
     pub fn run(&self, arguments: &[&str]) -> Result<Output> {
         command::run(&mut self.command(arguments)?, DEADLINE)
     }
 
-    /// A shell script in the machine; what it printed.
+    /// Runs a shell script in the machine, and returns its output.
     pub fn sh(&self, script: &str) -> Result<String> {
         self.run(&["sh", "-ec", script])?.ok()
     }
 
-    /// A command that is still to be started.
+    /// Builds a command that runs in the machine, without starting it.
     pub fn command(&self, arguments: &[&str]) -> Result<Command> {
         let power = self.power.lock();
         let power = power.as_ref().with_context(|| format!("{} is off", self.name))?;
@@ -286,7 +286,7 @@ impl Machine {
 }
 
 impl Docker for Machine {
-    /// The stock CLI as a user of the machine calls it: no DOCKER_HOST.
+    /// Runs the stock CLI as a user of the machine would, without DOCKER_HOST.
     fn docker(&self, arguments: &[&str]) -> Result<Output> {
         self.run(&[&["docker"], arguments].concat())
     }

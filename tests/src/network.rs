@@ -14,18 +14,17 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::space::Space;
 
-/// The segment's addresses: 192.168.50.0/24, nodes from .1 on, others from .250 on; .100 to .249 are nobody's, for ingress
-/// addresses.
+/// The segment is 192.168.50.0/24. Nodes start at .1, and other members at .250. The range from .100 to .249 is free for floating IPs.
 pub const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 250);
 const PREFIX: u8 = 24;
 
 /// The router between client and nodes, see [`crate::router`].
 pub const ROUTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 253);
 
-/// Who only listens, see [`crate::watcher`].
+/// The ARP watcher. See [`crate::watcher`].
 pub const WATCHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 252);
 
-/// An address that is the outside world: the client has it, and nodes reach it by their default route.
+/// An address that represents the internet. The client has it, and nodes reach it by their default route.
 pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
 const ETHTOOL_DEADLINE: Duration = Duration::from_secs(10);
@@ -59,7 +58,7 @@ pub fn configure(space: &Space, lines: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Makes the bridge.
+/// Creates the switch's bridge.
 pub fn switch_on(switch: &Space) -> Result<()> {
     let lines = [
         "link add br0 type bridge forward_delay 0 mcast_snooping 0",
@@ -70,7 +69,7 @@ pub fn switch_on(switch: &Space) -> Result<()> {
     no_firewall(switch)
 }
 
-/// A switch asks no firewall about frames. Linux bridges do where Docker runs, and it costs more than all else between two nodes.
+/// A real switch passes no frames through a firewall. Linux bridges do where Docker runs, which costs more than everything else between two nodes.
 fn no_firewall(switch: &Space) -> Result<()> {
     let off =
         "cd /proc/sys/net/bridge 2>/dev/null || exit 0; for name in bridge-nf-call-*; do echo 0 >$name; done";
@@ -83,7 +82,7 @@ fn no_firewall(switch: &Space) -> Result<()> {
 /// Plugs a member in: `eth0` inside, a port named after it on the switch.
 pub fn plug_in(switch: &Space, member: &Space, address: Ipv4Addr) -> Result<()> {
     let (port, pid) = (member.name(), member.init().pid);
-    // A machine keeps its network card when it is switched off and on.
+    // A machine keeps its MAC address across a power cycle.
     let mac = format!("52:54:00:00:32:{:02x}", address.octets()[3]);
     configure(
         switch,
@@ -107,10 +106,10 @@ pub fn plug_in(switch: &Space, member: &Space, address: Ipv4Addr) -> Result<()> 
 
 /// Sets the member's port down the moment its first process, which holds the named pipe `line`, dies.
 pub fn bind_to_life(switch: &Space, testbox: &Path, member: &str, line: &Path) -> Result<()> {
-    // Not of the harness: whoever reads its output would wait for the end of this one, too.
+    // The process must not inherit the harness's output, because a reader of that output would wait for this process, too.
     let errors = line.with_extension("errors");
     let log = File::create(&errors).with_context(|| format!("write {}", errors.display()))?;
-    // Ahead of all others: what the dying node's processes still say must find the port down.
+    // The process gets top priority, so that the port is down before the dying node's processes send their last packets.
     let mut child = switch
         .command("chrt")
         .args(["--fifo", "50"])
@@ -120,7 +119,7 @@ pub fn bind_to_life(switch: &Space, testbox: &Path, member: &str, line: &Path) -
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log)
-        // Its own group: it outlives a harness that keeps its cluster, and Ctrl-C is the harness's to handle.
+        // The process gets its own group, because it outlives a harness that keeps its cluster. The harness handles Ctrl-C.
         .process_group(0)
         .spawn()
         .context("start the cable")?;
@@ -152,12 +151,10 @@ pub fn set_bridged(switch: &Space, member: &str, bridged: bool) -> Result<()> {
     configure(switch, &[format!("link set {member} {to}")])
 }
 
-/// Has the member's network card send one packet at a time, and put together what arrives, as a real one without
-/// segmentation offload does; or whole bundles again, which no wire cuts here.
+/// With `cut`, the member's NIC segments what it sends and merges what it receives, like a real NIC without segmentation offload. Otherwise it passes GSO packets, which are never segmented here.
 pub fn cut_bundles(switch: &Space, member: &Space, cut: bool) -> Result<()> {
     let (bundles, join) = if cut { ("off", "on") } else { ("on", "off") };
-    // A cable's end puts together only what the other end could not have sent as a bundle (drivers/net/veth.c,
-    // veth_skb_is_eligible_for_gro).
+    // A veth merges only packets that its peer could not have sent as one GSO packet (drivers/net/veth.c, veth_skb_is_eligible_for_gro).
     let card = ["eth0", "tso", bundles, "gro", join];
     let port = [member.name(), "tso", bundles];
     for (space, options) in [(member, &card[..]), (switch, &port[..])] {
@@ -171,7 +168,7 @@ pub fn cut_bundles(switch: &Space, member: &Space, cut: bool) -> Result<()> {
     Ok(())
 }
 
-/// Members that are parted reach all others, but not each other.
+/// Isolated members reach all other members, but not each other.
 pub fn set_parted(switch: &Space, member: &str, parted: bool) -> Result<()> {
     let word = if parted { "on" } else { "off" };
     configure(
@@ -180,7 +177,7 @@ pub fn set_parted(switch: &Space, member: &str, parted: bool) -> Result<()> {
     )
 }
 
-/// The switch drops what the member sends with another source address than its own, as clouds do, or no longer.
+/// Turns source filtering on or off. With it, the switch drops the member's packets that have a foreign source address, as clouds do.
 pub fn set_strict(switch: &Space, member: &str, address: Ipv4Addr, strict: bool) -> Result<()> {
     let table = format!("strict_{member}");
     let rules = if strict {
@@ -197,8 +194,7 @@ pub fn set_strict(switch: &Space, member: &str, address: Ipv4Addr, strict: bool)
     Ok(())
 }
 
-/// Takes the member's cable away for good, as its death does. A dead member's network namespace may have taken
-/// its end of the cable along already.
+/// Removes the member's veth permanently, as its death does. A dead member's network namespace may have removed the veth already.
 pub fn unplug(switch: &Space, member: &str) -> Result<()> {
     match configure(switch, &[format!("link delete {member}")]) {
         Err(_) if !is_plugged_in(switch, member)? => Ok(()),

@@ -11,7 +11,7 @@ use crate::{command, debian_testing, target_dir};
 
 const FOLDER: &str = "nft/bin";
 
-/// For the front of PATH.
+/// Returns the directory to put at the front of PATH.
 pub fn folder() -> PathBuf {
     target_dir().join(FOLDER)
 }
@@ -20,7 +20,7 @@ pub fn is_installed() -> bool {
     folder().join("nft").exists()
 }
 
-/// Takes a few seconds: packages are unpacked, and not set up.
+/// Takes a few seconds, because the packages are only unpacked, not configured.
 pub fn install() -> Result<()> {
     install_in(&target_dir(), &debian_testing::host_architecture()?)
 }
@@ -31,7 +31,7 @@ pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let folder = target.join(FOLDER);
     fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
     let tree = command::quote(&tree.to_string_lossy());
-    // Last: by this file one sees that all is there.
+    // This file is written last, because it marks the installation as complete.
     let (program, made) = (folder.join("nft"), folder.join("nft.new"));
     let script = format!("#!/bin/sh\nexec chroot {tree} /usr/sbin/nft \"$@\"\n");
     fs::write(&made, script).with_context(|| format!("write {}", made.display()))?;

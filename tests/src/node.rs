@@ -38,7 +38,7 @@ pub struct Settings {
     pub run: Arc<Run>,
     pub testbox: PathBuf,
     pub images: PathBuf,
-    /// The `skep` binary; without one a node is dockerd alone.
+    /// The `skep` binary. Without one, a node runs only dockerd.
     pub agent: Option<PathBuf>,
     pub engine: Engine,
     /// dockerd's live-restore, which its own Swarm mode refuses.
@@ -56,7 +56,7 @@ struct Live {
     agent: Option<Child>,
 }
 
-/// A node; alive from its building until it is killed, and again once it is started.
+/// A test node. It can be killed and started again.
 pub struct Node {
     number: usize,
     name: String,
@@ -83,7 +83,7 @@ impl Node {
         }
     }
 
-    /// From 1 on.
+    /// The node's number, starting at 1.
     pub fn number(&self) -> usize {
         self.number
     }
@@ -96,7 +96,7 @@ impl Node {
         self.address
     }
 
-    /// The agent's socket as the machine's docker CLI names it (the Engine's, in a cluster without agent).
+    /// Returns the agent's socket as a DOCKER_HOST value. In a cluster without agents, returns the Engine's socket.
     pub fn docker_host(&self) -> String {
         match self.settings.agent {
             Some(_) => format!("unix://{}/docker.sock", self.directory.display()),
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// The socket of the node's own Docker Engine, past the agent.
+    /// Returns the socket of the node's own Docker Engine, which bypasses the agent.
     pub fn engine_host(&self) -> String {
         format!("unix://{}/engine.sock", self.directory.display())
     }
@@ -129,8 +129,7 @@ impl Node {
             &self.name,
             &self.life_line(),
         )?;
-        // Before dockerd, as the unit orders them: a dockerd that finds containers of ours waits half a minute for their
-        // network driver.
+        // The agent starts before dockerd, as in the systemd unit. A dockerd that finds Skep's containers waits half a minute for their network driver.
         let agent = self.settings.agent.is_some().then(|| self.spawn_agent(&space));
         let agent = agent.transpose()?;
         let has_agent = agent.is_some();
@@ -154,12 +153,12 @@ impl Node {
         self.spawn(space, "dockerd", &arguments.map(String::from))
     }
 
-    /// As `systemctl restart docker`: ends it with its containers, unless the node has live-restore, and starts it again.
+    /// Restarts dockerd like `systemctl restart docker`. Its containers stop, unless the node has live-restore.
     pub fn restart_dockerd(&self) -> Result<()> {
         self.without_dockerd(|| Ok(()))
     }
 
-    /// As [`Self::restart_dockerd`], with something done while there is none.
+    /// Like [`Self::restart_dockerd`], but runs `work` while dockerd is down.
     pub fn without_dockerd(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         self.end_dockerd_during(Signal::SIGTERM, work)
     }
@@ -182,7 +181,7 @@ impl Node {
         let done = work();
         let dockerd = self.spawn_dockerd(&*self.space()?)?;
         self.live.lock().as_mut().context("node is off")?.dockerd = dockerd;
-        // Its socket is still there, so only an answer tells.
+        // The old socket file still exists, so only a response shows that dockerd is up.
         wait::until("an answer of dockerd", START_DEADLINE, || {
             Ok(self.engine(&["version"])?.success().then_some(()))
         })?;
@@ -254,7 +253,7 @@ impl Node {
             "exec-opts": ["native.cgroupdriver=cgroupfs"],
             "cgroup-parent": format!("/{}/{}", self.settings.run.cgroup()?, self.name),
             "live-restore": self.settings.live_restore,
-            // A registry of a test's own, see `testbox registry`.
+            // A registry that a test starts. See `testbox registry`.
             "insecure-registries": [format!("{}/32", network::CLIENT_ADDRESS)],
             "log-level": "warn",
             "shutdown-timeout": 5,
@@ -272,7 +271,7 @@ impl Node {
             etc.join("hosts"),
             format!("127.0.0.1 localhost\n{} {}\n", self.address, self.name),
         )?;
-        // The client answers names there, if a test starts `testbox names` on it.
+        // The client serves DNS at this address, if a test starts `testbox names` on it.
         fs::write(
             etc.join("resolv.conf"),
             format!("nameserver {}\n", network::OUTSIDE_ADDRESS),
@@ -324,7 +323,7 @@ impl Node {
         Ok(now.clone())
     }
 
-    /// The agent's process, by its number outside.
+    /// Returns the agent's process, with its PID on the host.
     pub fn agent(&self) -> Result<Process> {
         let mut live = self.live.lock();
         let agent = live
@@ -334,12 +333,12 @@ impl Node {
         Process::child_of(agent.id())
     }
 
-    /// dockerd's process, by its number outside.
+    /// Returns dockerd's process, with its PID on the host.
     pub fn dockerd(&self) -> Result<Process> {
         Process::child_of(self.live.lock().as_mut().context("node is off")?.dockerd.id())
     }
 
-    /// Ends the agent by `signal` and waits for its end; containers and packets go on.
+    /// Stops the agent with `signal` and waits for it to exit. Containers and packet forwarding continue.
     pub fn stop_agent(&self, signal: Signal) -> Result<()> {
         let agent = self.agent()?;
         kill(Pid::from_raw(agent.pid), signal)
@@ -353,7 +352,7 @@ impl Node {
         Ok(())
     }
 
-    /// As an upgrade does it: ends the agent and starts it again.
+    /// Stops the agent and starts it again, as an upgrade does.
     pub fn restart_agent(&self) -> Result<()> {
         self.stop_agent(Signal::SIGTERM)?;
         self.start_agent()
@@ -365,7 +364,7 @@ impl Node {
         let Some(mut live) = live else {
             bail!("{} is off already", self.name)
         };
-        // The port goes for good, so that a later start finds its name free.
+        // The switch port is removed, so that a later start can reuse its name.
         network::unplug(&self.switch, &self.name)?;
         live.space.kill()?;
         live.dockerd.wait()?;
@@ -375,8 +374,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes the node's power; the Unix time in ms. The cable goes first: a dying kernel says nothing, while this one closes the
-    /// connections of the processes that it kills. What the node left on the switch goes with [`Self::kill`] or [`Self::revive`].
+    /// Cuts the node's power, and returns the Unix time in ms. The link goes down first, because a real host falls silent, while this kernel closes the connections of killed processes. [`Self::kill`] or [`Self::revive`] removes the node's switch port.
     pub fn kill_now(&self) -> Result<u128> {
         let init = self.space()?.init();
         let killed_ms = client::unix_ms();
@@ -422,7 +420,7 @@ impl Node {
         network::cut_bundles(&self.switch, &*self.space()?, cut)
     }
 
-    /// Nodes that are parted reach everybody but each other.
+    /// Isolated nodes reach all other nodes, but not each other.
     pub fn part(&self, parted: bool) -> Result<()> {
         network::set_parted(&self.switch, &self.name, parted)
     }
@@ -483,7 +481,7 @@ impl Node {
                     Some(&mut live.dockerd)
                 };
                 if let Some(status) = child.map(Child::try_wait).transpose()?.flatten() {
-                    // Waiting longer does not help; the error comes from the caller's next look.
+                    // Waiting longer does not help. The caller's next check reports the error.
                     return Ok(Some(Err(anyhow!("{program} ended: {status}"))));
                 }
             }

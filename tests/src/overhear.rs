@@ -1,5 +1,4 @@
-//! Checks whether a network is encrypted. Listens on the test cluster's switch, and counts the packets in which the test server's
-//! answer is readable. The listening program is in `tests/testbox/src/overhear.rs`.
+//! Checks whether a network is encrypted. Captures on the test cluster's switch, and counts the packets in which the test server's response is readable. The capturing program is in `tests/testbox/src/overhear.rs`.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
@@ -7,19 +6,19 @@ use serde::Deserialize;
 use crate::client::Load;
 use crate::cluster::Cluster;
 
-/// Words that stand in every answer of the test server, and nowhere else.
+/// Text that appears in every response of the test server, and nowhere else.
 const WORDS: &str = "\"client_port\"";
 
-/// What was heard.
+/// The counts of a capture.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Overheard {
     /// Frames of any kind.
     pub frames: u64,
-    /// Frames in which an answer of the test server can be read, however it is wrapped.
+    /// Frames in which a response of the test server is readable, with any encapsulation.
     pub readable: u64,
 }
 
-/// It listens until it is asked, or dropped.
+/// Captures until it is stopped or dropped.
 pub struct Listener(Load);
 
 impl Listener {
@@ -32,7 +31,7 @@ impl Listener {
         Ok(Self(load))
     }
 
-    /// What it has heard. It must have heard something, or it proves nothing.
+    /// Returns the counts. Fails if no frame was captured, because that would prove nothing.
     pub fn stop(self) -> Result<Overheard> {
         self.0.tell_to_end()?;
         let text = self.0.output()?;

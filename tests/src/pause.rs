@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::runs::Process;
 use crate::wait;
 
-/// For a starved machine; a process stops when it next runs.
+/// The timeout is long for an overloaded machine, because a process stops only when it next runs.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Node {
@@ -34,7 +34,7 @@ impl Node {
         self.agent()?.pause_during(|| sleep(length))
     }
 
-    /// Starts `count` programs on the node that use all the CPU they get, until what is returned is dropped.
+    /// Starts `count` busy loops on the node. They run until the result is dropped.
     pub fn starve(&self, count: usize) -> Result<Vec<Load>> {
         let space = self.space()?;
         let hog = || {
@@ -45,7 +45,7 @@ impl Node {
         (0..count).map(|_| hog()).collect()
     }
 
-    /// Numbers outside of all processes in the node's namespace and those below it.
+    /// Returns the host PIDs of all processes in the node's PID namespace and its children.
     fn processes(&self) -> Result<BTreeSet<i32>> {
         let init = self.space()?.init().pid;
         let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
@@ -54,7 +54,7 @@ impl Node {
         for entry in fs::read_dir("/proc")?.flatten() {
             let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if let Some(pid) = pid {
-                // One that ended meanwhile has neither.
+                // A process that has exited meanwhile has neither.
                 parents.insert(pid, (parent(pid).unwrap_or(0), namespace(pid)));
             }
         }
@@ -106,10 +106,7 @@ fn stop(pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// An `nsenter` whose child stops would stop itself, and nobody would wake it: the child, once killed, would stay a zombie
-/// and keep the namespaces of a dead node alive. So those that wait for one of the processes are stopped first and woken
-/// last. They must stand still before the first child does: a waiting process that a signal wakes looks at its children
-/// once more (do_wait, kernel/exit.c).
+/// An `nsenter` whose child stops would stop itself, and nothing would resume it. The child, once killed, would stay a zombie and keep a dead node's namespaces alive. So the waiting parents are stopped first and resumed last. They must be stopped before the first child is, because a waiting process that a signal wakes checks its children once more (do_wait, kernel/exit.c).
 fn pause(processes: &BTreeSet<i32>, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let waits =
         |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "nsenter\n");

@@ -1,4 +1,4 @@
-//! Debian's Prometheus, which reads the metrics of a swarm every second and evaluates the alert rules.
+//! Runs Debian's Prometheus, which scrapes a swarm's metrics every second and evaluates the alert rules.
 
 use std::fs;
 use std::path::Path;
@@ -10,16 +10,16 @@ use crate::client::{Client, Load};
 
 const PORT: u16 = 9090;
 
-/// What it reads, and by which rules it works.
+/// The scrape targets and the rules.
 pub struct Sources<'a> {
     /// A node's `/targets`.
     pub targets: &'a str,
     pub rules: &'a Path,
-    /// Series that it leaves out, as a regular expression for their names, instances and folders with `;` between them.
+    /// The series to drop, as a regular expression over their name, instance and directory, joined with `;`.
     pub ignored: &'a str,
 }
 
-/// Writes the settings into `folder`, which is made anew; the command that starts it, for `sh -c`.
+/// Recreates `folder` and writes the configuration there. Returns the start command, for `sh -c`.
 pub fn prepare(folder: &Path, sources: &Sources, listen: &str) -> Result<String> {
     if folder.exists() {
         fs::remove_dir_all(folder)?;
@@ -40,14 +40,14 @@ pub fn prepare(folder: &Path, sources: &Sources, listen: &str) -> Result<String>
     ))
 }
 
-/// One that runs outside the swarm, until it is dropped.
+/// A Prometheus that runs outside the swarm until it is dropped.
 pub struct Prometheus<'a> {
     client: &'a Client,
     _program: Load,
 }
 
 impl Prometheus<'_> {
-    /// On the client.
+    /// Starts Prometheus on the client.
     pub fn start<'a>(client: &'a Client, folder: &Path, sources: &Sources) -> Result<Prometheus<'a>> {
         let command = prepare(folder, sources, &format!("{}:{PORT}", client.address()))?;
         Ok(Prometheus {

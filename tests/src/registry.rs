@@ -19,7 +19,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// busybox under each of the tags in every repository, for who sends `auth`: the base64 of `user:password`.
+    /// Serves busybox under each of the tags in every repository. Clients must send `auth`, the base64 of `user:password`.
     pub fn start(cluster: &Cluster, auth: &str, tags: &[&str]) -> Result<Self> {
         Self::on(&cluster.client, &cluster.settings.images, auth, tags)
     }
@@ -49,17 +49,17 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Host and port, as images are named after it.
+    /// Returns the host and port, as they appear in image names.
     pub fn name(&self) -> String {
         format!("{}:5000", network::CLIENT_ADDRESS)
     }
 
-    /// Answers nobody any more.
+    /// Stops the server.
     pub fn stop(&mut self) {
         self.load = None;
     }
 
-    /// The docker command as somebody runs it who has logged in with these credentials.
+    /// Returns the docker command as it runs for a user who has logged in with these credentials.
     pub fn logged_in(&self, mut command: Command, auth: &str) -> Result<Command> {
         let config = self.directory.join("login");
         fs::create_dir_all(&config)?;

@@ -12,7 +12,7 @@ use crate::network::{self, ROUTER_ADDRESS};
 use crate::node::Node;
 use crate::space::Space;
 
-/// An address that every node has on `lo`, and the router a route to by each node.
+/// An address that every node has on `lo`. The router has a route to it through each node.
 pub const ANYCAST_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 
 /// The client behind the router.
@@ -20,7 +20,7 @@ pub const FAR_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 const FAR_ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 const FAR_NETWORK: &str = "198.51.100.0/24";
 
-/// It ends when this is dropped.
+/// The router is removed on drop.
 pub struct Router(Space);
 
 impl Router {
@@ -52,8 +52,7 @@ impl Router {
                 format!("route add {ANYCAST_ADDRESS}/32 via {FAR_ROUTER} src {FAR_CLIENT}"),
             ],
         )?;
-        // By addresses and ports, or all flows of a client went to one node; and no hints that a node is
-        // reached directly.
+        // The hash includes the ports, or all flows of a client would go to one node. ICMP redirects are off.
         for setting in [
             "net.ipv4.ip_forward=1",
             "net.ipv4.fib_multipath_hash_policy=1",
@@ -66,7 +65,7 @@ impl Router {
         Ok(Self(space))
     }
 
-    /// Puts the address on the node, and the way back to the client. Again after its start.
+    /// Adds the address and the return route to the node. Call this again after the node restarts.
     pub fn prepare(&self, node: &Node) -> Result<()> {
         let space = node.space()?;
         network::configure(

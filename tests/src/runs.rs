@@ -20,7 +20,7 @@ const RUN_ROOT: &str = "/run/skep-";
 const DATA_ROOT: &str = "/var/lib/skep-";
 const RECORD: &str = "run.json";
 
-/// A process, told from a later one of the same number by its start time.
+/// A process. Its start time distinguishes it from a later process with the same PID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: i32,
@@ -29,11 +29,11 @@ pub struct Process {
 }
 
 impl Process {
-    /// The process that has this number now. One that has ended and was not waited for is an error.
+    /// Returns the process that has this PID now. Fails for a zombie.
     pub fn of(pid: i32) -> Result<Self> {
         let text =
             fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
-        // The name in parentheses may hold blanks, so count from its end.
+        // The name in parentheses may contain spaces, so the fields are counted from its end.
         let fields = text.rsplit(')').next().unwrap_or_default();
         ensure!(!fields.trim_start().starts_with('Z'), "process {pid} has ended");
         let started = fields.split_whitespace().nth(19);
@@ -63,7 +63,7 @@ impl Process {
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     owner: Process,
-    /// Left running on purpose: no one's but the user's to remove, while it lives.
+    /// The run was left running on purpose. While it is alive, only the user may remove it.
     kept: bool,
     first_processes: Vec<Process>,
     data: PathBuf,
@@ -114,12 +114,12 @@ impl Run {
         self.change(|record| record.cgroup.clone())
     }
 
-    /// Writes down a namespace's first process.
+    /// Records a namespace's first process.
     pub fn add_process(&self, process: Process) -> Result<()> {
         self.change(|record| record.first_processes.push(process))
     }
 
-    /// Makes sure that `path` exists as a mount point; what was not there before the first run goes with the last.
+    /// Ensures that `path` exists as a mount point. If a run created it, the last run removes it.
     pub fn mount_point(&self, path: &Path) -> Result<()> {
         let made = others(&self.directory)
             .iter()
@@ -193,10 +193,10 @@ fn others(directory: &Path) -> Vec<Record> {
     others.filter_map(|other| read(&other).ok()).collect()
 }
 
-/// Removes runs whose owner is gone, unless they were kept and live.
+/// Removes the runs whose owner has exited, unless they were kept and are still alive.
 fn sweep() -> Result<()> {
     for directory in all() {
-        // Without a record it is not known to be a run's; one that is being made has its record at once.
+        // A directory without a record may not belong to a run. A new run writes its record at once.
         let Ok(record) = read(&directory) else { continue };
         let alive =
             record.owner.is_alive() || record.kept && record.first_processes.iter().any(Process::is_alive);
@@ -214,18 +214,17 @@ fn read(directory: &Path) -> Result<Record> {
     serde_json::from_slice(&text).with_context(|| format!("{}", path.display()))
 }
 
-/// Ends all processes of the run and removes its cgroups and files. Goes on after an error and
-/// returns the first; what is left is named in it.
+/// Kills all processes of the run, and removes its cgroups and files. Continues after an error, and returns the first error, which names what is left.
 pub fn remove(directory: &Path) -> Result<()> {
     let mut errors = Vec::new();
     if let Ok(record) = read(directory) {
         errors.extend(end_processes(&record.first_processes).err());
         errors.extend(remove_cgroups(&record.cgroup).err());
         errors.extend(remove_tree(&record.data).err());
-        // The kernel lets a directory be removed that is a mount point in another namespace, and the mount goes with it.
+        // The kernel allows removing a directory that is a mount point in another namespace, and removes the mount with it.
         let unused = others(directory).is_empty();
         for path in record.mount_points.iter().filter(|_| unused) {
-            // Something else may be using it: only an empty one goes.
+            // Something else may be using the directory, so it is removed only if it is empty.
             if fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) {
                 errors.extend(fs::remove_dir(path).err().map(anyhow::Error::from));
             }
@@ -241,7 +240,7 @@ fn remove_if_empty(directory: Option<&Path>) {
     if let Some(directory) = directory
         && fs::remove_dir(directory).is_err()
     {
-        // Not empty: other runs are in it.
+        // The directory is not empty while other runs use it.
     }
 }
 
@@ -281,7 +280,7 @@ fn remove_cgroups(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// A cgroup goes by rmdir, its children first; the files in it are the kernel's.
+/// Removes a cgroup with rmdir, children first. Its files belong to the kernel.
 fn remove_cgroup(path: &Path) -> std::io::Result<()> {
     if !path.exists() {
         return Ok(());

@@ -1,5 +1,4 @@
-//! Generates client traffic: long-lived connections, new connections at a fixed rate, or repeated queries. Reports errors, the longest
-//! wait, and whether the answering task changed. The client programs are `tests/testbox/src/{session,websocket,connect,answers}.rs`.
+//! Generates client traffic: long-lived connections, new connections at a fixed rate, or repeated UDP requests. Reports errors, the longest wait, and whether the responding task changed. The client programs are `tests/testbox/src/{session,websocket,connect,availability}.rs`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,13 +15,13 @@ use crate::node::{COMMAND_DEADLINE, Node};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SessionKind {
-    /// Questions and answers over one connection.
+    /// Requests and responses over one connection.
     Echo,
-    /// A connection over which nothing goes until the end.
+    /// A connection that is idle until the end.
     Idle,
     /// A connection over which only the server sends.
     Stream,
-    /// Questions and answers by datagrams of one flow.
+    /// Requests and responses over one UDP flow.
     Udp,
 }
 
@@ -37,32 +36,32 @@ impl SessionKind {
     }
 }
 
-/// How one session fared.
+/// The result of one session.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Session {
     pub kind: SessionKind,
     pub n: usize,
-    /// It made progress once more at its end.
+    /// Whether the session still made progress at its end.
     pub ok: bool,
     /// `timeout`, `refused`, `reset`, `closed`, `garbled`, `unreachable` or `other`; empty if it went well.
     pub error: String,
     /// Host name of the server.
     pub task: String,
     pub opened_unix_ms: u128,
-    /// When it ended, well or with its error.
+    /// When the session ended, successfully or not.
     pub ended_unix_ms: u128,
     /// The client's port.
     pub port: u16,
     pub exchanges: u64,
     pub bytes: u64,
-    /// The longest wait for an answer, or for the next bytes of a stream.
+    /// The longest wait for a response, or for the next bytes of a stream.
     pub longest_gap_ms: u64,
     pub gap_began_unix_ms: u128,
-    /// Answers of another server than the first; only datagrams can have them.
+    /// The number of responses from another server than the first. Only UDP sessions can have them.
     pub changed: u64,
 }
 
-/// Sessions under way; they end when this is dropped.
+/// Running sessions. They end on drop.
 pub struct Sessions {
     /// Is dropped before `load`, which waits for the program's end.
     inside: Option<Inside>,
@@ -106,12 +105,12 @@ impl Sessions {
         Ok(Self { inside, load })
     }
 
-    /// Waits for the end of their time; how each fared, in the order of opening.
+    /// Waits until the sessions' time is over. Returns their results in the order of opening.
     pub fn finish(self) -> Result<Vec<Session>> {
         self.load.output()?.lines().map(parse).collect()
     }
 
-    /// Tells them to end now, with a last sign of life each. Does nothing if all have ended.
+    /// Tells the sessions to end now, each with a last exchange. Does nothing if all have ended.
     pub fn end(&self) -> Result<()> {
         if let Some(inside) = &self.inside {
             return inside.end();
@@ -134,20 +133,20 @@ struct Open {
     opened: usize,
 }
 
-/// How one WebSocket session fared.
+/// The result of one WebSocket session.
 #[derive(Clone, Debug, Deserialize)]
 pub struct WebSocket {
-    /// Those that came back.
+    /// The number of messages that were echoed.
     pub messages: u64,
-    /// Why no more did before its time was over; empty if it went well.
+    /// The error that ended the session early, or empty.
     pub error: String,
 }
 
-/// WebSocket sessions under way; they end when this is dropped.
+/// Running WebSocket sessions. They end on drop.
 pub struct WebSockets(Load);
 
 impl WebSockets {
-    /// Waits for the end of their time; how each fared.
+    /// Waits until the sessions' time is over, and returns their results.
     pub fn finish(self) -> Result<Vec<WebSocket>> {
         self.0.output()?.lines().map(parse).collect()
     }
@@ -163,20 +162,20 @@ pub struct FailedConnect {
     pub detail: String,
 }
 
-/// How connects on a fixed schedule fared.
+/// The results of connects on a fixed schedule.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Connected {
     pub connects: usize,
     pub failed: usize,
     pub slowest_ms: f64,
     pub slowest_unix_ms: u128,
-    /// Those that took more than half a second: a first SYN that was lost.
+    /// The number of connects that took more than half a second, which indicates a lost SYN.
     pub late: usize,
     #[serde(skip)]
     pub failures: Vec<FailedConnect>,
 }
 
-/// Connects under way; they end when this is dropped.
+/// Running connects. They end on drop.
 pub struct Connects(Load);
 
 impl Connects {
@@ -200,26 +199,25 @@ fn connected(text: &str) -> Result<Connected> {
     Ok(summary)
 }
 
-/// How an address answered questions on a fixed schedule.
+/// How an address responded to UDP requests on a fixed schedule.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Answered {
     pub longest_gap_ms: u64,
     pub gap_began_unix_ms: u128,
-    /// All of 20 ms and more.
+    /// All gaps of 20 ms or more.
     pub gaps: Vec<Gap>,
     pub asked: u32,
     pub answered: u32,
-    /// Questions that somebody refused by ICMP.
+    /// The number of requests that were rejected by ICMP.
     pub refused: u32,
 }
 
-/// A time without an answer: when it began (Unix time) and how long it was, in ms.
+/// A period without a response: its start (Unix time) and its length, both in ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Gap(pub u128, pub u64);
 
 impl Answered {
-    /// The longest gap that lies over any moment from `from_ms` to `to_ms` (Unix time), and the longest that does not; 0 if
-    /// there is none.
+    /// Returns the longest gap that overlaps the range from `from_ms` to `to_ms` (Unix time), and the longest gap that does not. Each is 0 if there is no such gap.
     pub fn longest_over(&self, from_ms: u128, to_ms: u128) -> (u64, u64) {
         let is_over = |gap: &&Gap| gap.0 <= to_ms && gap.0 + u128::from(gap.1) >= from_ms;
         let (over, others): (Vec<&Gap>, Vec<&Gap>) = self.gaps.iter().partition(is_over);
@@ -228,7 +226,7 @@ impl Answered {
     }
 }
 
-/// Questions under way; they end when this is dropped.
+/// A running availability probe. It ends on drop.
 pub struct Answers(Load);
 
 impl Answers {
@@ -243,8 +241,7 @@ fn parse<T: DeserializeOwned>(line: &str) -> Result<T> {
 }
 
 impl Client {
-    /// Opens `count` sessions with the test server at `address` (`ADDRESS:PORT`) and keeps them for `length`; returns
-    /// when all are open. `interval` is the pause between an answer and the next question.
+    /// Opens `count` sessions with the test server at `address` (`ADDRESS:PORT`), and keeps them for `length`. Returns when all are open. `interval` is the delay between a response and the next request.
     pub fn start_sessions(
         &self,
         address: &str,
@@ -287,7 +284,7 @@ impl Client {
         Ok(WebSockets(load))
     }
 
-    /// `rate` connects a second to `address` (`ADDRESS:PORT`), whatever becomes of the others.
+    /// Starts `rate` connects per second to `address` (`ADDRESS:PORT`), without waiting for earlier ones.
     pub fn start_connects(&self, address: &str, rate: u32, length: Duration) -> Result<Connects> {
         Connects::start(
             self.command(
@@ -298,7 +295,7 @@ impl Client {
         )
     }
 
-    /// A datagram to `address` (no port in it) each `interval`.
+    /// Sends a datagram to `address` (without a port) every `interval`.
     pub fn start_answers(
         &self,
         address: &str,

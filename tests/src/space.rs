@@ -17,8 +17,7 @@ use crate::runs::Process;
 pub struct Space {
     name: String,
     init: Process,
-    /// The `unshare` that waits for the first process. Its standard input is the first process's
-    /// life line: both end when the harness does.
+    /// The `unshare` that waits for the first process. Its standard input is the pipe that keeps the first process alive, so both exit with the harness.
     holder: Mutex<Child>,
 }
 
@@ -27,7 +26,7 @@ impl Space {
     /// `detached` the namespaces outlive the harness.
     pub fn start(testbox: &Path, name: &str, arguments: &[String], detached: bool) -> Result<Self> {
         let mut command = Command::new("unshare");
-        // Slave: what is unmounted outside is unmounted inside as well, and nothing goes the other way.
+        // With slave propagation, an unmount on the host also happens inside, and nothing propagates outward.
         command.args([
             "--net",
             "--mount",
@@ -47,7 +46,7 @@ impl Space {
         } else {
             command.stdin(Stdio::piped());
         }
-        // Its own group: Ctrl-C is the harness's to handle.
+        // The process gets its own group, because the harness handles Ctrl-C.
         command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -78,7 +77,7 @@ impl Space {
         &self.name
     }
 
-    /// The first process, by its number outside.
+    /// Returns the first process, with its PID on the host.
     pub fn init(&self) -> Process {
         self.init
     }

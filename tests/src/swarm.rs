@@ -16,15 +16,15 @@ use crate::wait;
 /// The longest that a service may take to start or to end.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The pause between two questions while containers start or end. Each docker command takes CPU time from these containers.
+/// The delay between two polls while containers start or stop. Each docker command takes CPU time from these containers.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Whatever has a docker CLI: a node of a cluster, or a machine.
+/// Anything that has a docker CLI: a node of a cluster, or a machine.
 pub trait Docker {
-    /// The stock CLI; whatever the exit code, it is a result.
+    /// Runs the stock CLI. A non-zero exit code is not an error.
     fn docker(&self, arguments: &[&str]) -> Result<Output>;
 
-    /// [`Self::docker`], standard output alone, an error if the command failed.
+    /// Like [`Self::docker`], but returns only the standard output, and fails if the command failed.
     fn docker_ok(&self, arguments: &[&str]) -> Result<String> {
         self.docker(arguments)?.ok()
     }
@@ -48,16 +48,16 @@ impl Docker for Node {
 /// A running container of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskContainer {
-    /// Number of its node, from 1 on.
+    /// The number of its node, starting at 1.
     pub node: usize,
-    /// 64 digits; the first 12 are its host name.
+    /// The container id. Its first 12 of 64 digits are the host name.
     pub id: String,
     /// `service.slot.taskid`.
     pub name: String,
 }
 
 impl TaskContainer {
-    /// As the test server names itself.
+    /// Returns the host name that the test server reports.
     pub fn hostname(&self) -> &str {
         &self.id[..12.min(self.id.len())]
     }
@@ -119,7 +119,7 @@ pub fn nodes(node: &impl Docker) -> Result<Vec<[String; 3]>> {
     Ok(rows)
 }
 
-/// Makes a manager a worker, and waits until it and the others know.
+/// Demotes a manager, and waits until it and the other managers know.
 pub fn demote(asked: &Node, node: &Node, deadline: Duration) -> Result<()> {
     asked.docker_ok(&["node", "demote", node.name()])?;
     wait::until("a worker", deadline, || {
@@ -136,7 +136,7 @@ pub fn demote(asked: &Node, node: &Node, deadline: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Waits for `count` Ready nodes, one of them Leader; how long it took.
+/// Waits for `count` Ready nodes, one of which is the leader. Returns how long that took.
 pub fn wait_for_nodes(node: &impl Docker, count: usize, deadline: Duration) -> Result<Duration> {
     let ((), took) = wait::until(&format!("{count} Ready nodes and a Leader"), deadline, || {
         let rows = nodes(node)?;
@@ -206,7 +206,7 @@ pub fn wait_for_replicas(
     })
 }
 
-/// Creates a service of test servers in the background and waits until it shows `wanted`, such as `3/3`; its containers.
+/// Creates a service of test servers in the background, and waits until it shows `wanted`, such as `3/3`. Returns its containers.
 pub fn create(cluster: &Cluster, name: &str, options: &[&str], wanted: &str) -> Result<Vec<TaskContainer>> {
     let arguments = ["service", "create", "--quiet", "--detach", "--name", name];
     let first = cluster.node(1);
@@ -301,7 +301,7 @@ pub fn virtual_ip(node: &Node, service: &str, network: &str) -> Result<Ipv4Addr>
         .context("VIP")
 }
 
-/// Addresses of `name` as a program in the container gets them.
+/// Resolves `name` as a program in the container would.
 pub fn resolve(node: &Node, container: &str, name: &str) -> Result<BTreeSet<Ipv4Addr>> {
     let text = node.docker_ok(&["exec", container, "skep-testbox", "resolve", name])?;
     let answer: serde_json::Value = serde_json::from_str(&text).with_context(|| text.clone())?;
@@ -312,8 +312,7 @@ pub fn resolve(node: &Node, container: &str, name: &str) -> Result<BTreeSet<Ipv4
         .collect()
 }
 
-/// Host names of the servers that answered `count` requests to `url` from inside the container; an
-/// error if one request failed.
+/// Sends `count` requests to `url` from inside the container, and returns the host names of the servers that responded. Fails if a request failed.
 pub fn ask(node: &Node, container: &str, url: &str, count: usize) -> Result<BTreeSet<String>> {
     let output = node.docker(&[
         "exec",

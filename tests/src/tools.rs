@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{command, target_dir};
 
-/// From PyPI. The last is looked into for Ansible's collections only: Galaxy is not asked.
+/// Packages from PyPI. The `ansible` package is used only for its collections, so that Galaxy is not needed.
 const PYTHON: [&str; 4] = [
     "docker==7.1.0",
     "requests==2.32.3",
@@ -20,7 +20,7 @@ const PYTHON: [&str; 4] = [
     "ansible-core==2.16.14",
 ];
 const ANSIBLE: &str = "ansible==9.13.0";
-/// From npm: a client of Docker's API; what drives a browser, and what checks pages for people who do not see them.
+/// Packages from npm: a Docker API client, a browser driver, and an accessibility checker.
 const NODE: [&str; 3] = ["dockerode@4.0.6", "playwright-core@1.66.1", "axe-core@4.14.1"];
 const COLLECTIONS: [&str; 2] = ["docker", "library_inventory_filtering_v1"];
 
@@ -49,7 +49,7 @@ pub fn node_modules() -> PathBuf {
     directory().join("node/node_modules")
 }
 
-/// What is installed when all of it is.
+/// Returns the versions of a complete installation.
 fn versions() -> String {
     format!("{} {ANSIBLE} {}\n", PYTHON.join(" "), NODE.join(" "))
 }
@@ -58,7 +58,7 @@ pub fn are_installed() -> bool {
     fs::read_to_string(directory().join("versions")).is_ok_and(|text| text == versions())
 }
 
-/// An error that says what to do if they are not there.
+/// Fails with instructions if the tools are not installed.
 pub fn require() -> Result<()> {
     if !are_installed() {
         bail!("the clients are not installed: run `cargo xtask setup`");
@@ -66,7 +66,7 @@ pub fn require() -> Result<()> {
     Ok(())
 }
 
-/// Installs all of them anew; about a minute.
+/// Reinstalls all tools. Takes about a minute.
 pub fn install() -> Result<()> {
     let directory = directory();
     if directory.exists() {
@@ -75,7 +75,7 @@ pub fn install() -> Result<()> {
     let node = directory.join("node");
     fs::create_dir_all(&node).with_context(|| format!("make {}", node.display()))?;
     let venv = directory.join("python");
-    // Debian's own first: another Python in PATH may lack ensurepip.
+    // Prefers Debian's Python, because another one in PATH may lack ensurepip.
     let system = ["/usr/bin/python3", "python3"]
         .into_iter()
         .find(|python| run(Command::new(python).args(["-c", "import venv, ensurepip"])).is_ok())

@@ -16,8 +16,7 @@ pub(crate) fn stretched(time: Duration) -> Duration {
     time * factor.unwrap_or(1)
 }
 
-/// Asks `probe` until it gives a value; an error or `None` means not yet. Returns the value and how
-/// long it took. At the deadline the error says `what` was waited for and what the last answer was.
+/// Calls `probe` until it returns a value. An error or `None` means "not yet". Returns the value and the elapsed time. At the deadline, the error names `what` and shows the last result.
 ///
 /// The pause between two calls grows with the wait. Most probes start a program, which takes CPU time from the nodes.
 pub fn until<T>(

@@ -1,5 +1,4 @@
-//! Finds out which nodes answer ARP for an address, and measures how long two nodes answered at the same time. The listening program
-//! is in `tests/testbox/src/arp.rs`.
+//! Finds out which nodes respond to ARP for an address, and measures how long two nodes responded at the same time. The capturing program is in `tests/testbox/src/arp.rs`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,25 +12,25 @@ use crate::cluster::Cluster;
 use crate::network::{self, WATCHER_ADDRESS};
 use crate::space::Space;
 
-/// One claim that was heard.
+/// An ARP reply or announcement that claims an address.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Heard {
     pub unix_ms: u128,
     pub address: Ipv4Addr,
     pub mac: String,
-    /// Nobody had asked.
+    /// Whether this is a gratuitous ARP.
     pub announcement: bool,
 }
 
 impl Heard {
-    /// Number of the node whose card it is.
+    /// Returns the number of the node that has this MAC address.
     pub fn node(&self) -> Result<usize> {
         let last = self.mac.rsplit(':').next().unwrap_or_default();
         usize::from_str_radix(last, 16).with_context(|| format!("MAC {}", self.mac))
     }
 }
 
-/// It ends when this is dropped.
+/// A host that watches ARP. It is removed on drop.
 pub struct Watcher {
     space: Space,
     testbox: std::path::PathBuf,
@@ -43,7 +42,7 @@ impl Watcher {
         let space = Space::start(&testbox, "watcher", &[], cluster.settings.detached)?;
         cluster.settings.run.add_process(space.init())?;
         network::plug_in(&cluster.switch, &space, WATCHER_ADDRESS)?;
-        // Its kernel hears no answer, so it goes on asking, fifty times a second.
+        // Its kernel gets no ARP reply, so it repeats its request fifty times a second.
         let rules = "add table arp deaf; \
             add chain arp deaf input { type filter hook input priority 0; policy drop; }";
         let settings =
@@ -56,7 +55,7 @@ impl Watcher {
         Ok(Self { space, testbox })
     }
 
-    /// Asks for the addresses for `length`; returns when it has begun.
+    /// Sends ARP requests for the addresses for `length`. Returns once it has started.
     pub fn watch(&self, addresses: &[&str], length: Duration) -> Result<Watching> {
         let mut command = self.space.command(&self.testbox);
         command.args(["arp", "--seconds", &length.as_secs().to_string()]);
@@ -72,11 +71,11 @@ impl Watcher {
     }
 }
 
-/// Questions under way; they end when this is dropped.
+/// A running ARP capture. It ends on drop.
 pub struct Watching(Load);
 
 impl Watching {
-    /// Waits for the end of the time; every claim, in order.
+    /// Waits until the time is over, and returns all claims in order.
     pub fn finish(self) -> Result<Vec<Heard>> {
         let text = self.0.output()?;
         let lines = text.lines();
@@ -86,11 +85,10 @@ impl Watching {
     }
 }
 
-/// Two cards that both answer are heard in turn; turns further apart than this are hand-overs, each for
-/// itself.
+/// If two interfaces both respond, their replies alternate. Changes that are further apart than this count as separate handovers.
 const IN_TURN_MS: u128 = 200;
 
-/// The longest time in which more than one card answered for the same address.
+/// Returns the longest time during which more than one interface responded for the same address.
 pub fn longest_overlap_ms(heard: &[Heard]) -> u128 {
     let addresses: BTreeSet<Ipv4Addr> = heard.iter().map(|claim| claim.address).collect();
     let overlaps = addresses.iter().map(|address| {

@@ -28,7 +28,7 @@ pub struct Webhook {
 impl Webhook {
     /// Listens at the client's address.
     pub fn start(client: &Client) -> Result<Webhook> {
-        // Any free port: an earlier one still listens.
+        // Uses any free port, because an earlier webhook may still be listening.
         let address = SocketAddr::from((client.address(), 0));
         let network = client.space().netns();
         // A socket stays in the network namespace of the thread that made it.
@@ -54,12 +54,12 @@ impl Webhook {
         Ok(webhook)
     }
 
-    /// `path` is what makes the address a secret.
+    /// Returns the webhook's URL. `path` is its secret part.
     pub fn url(&self, path: &str) -> String {
         format!("http://{}/{path}", self.address)
     }
 
-    /// What later requests are answered with. Only those with 200 are kept.
+    /// Sets the status of later responses. Only requests that get 200 are stored.
     pub fn set_status(&self, status: u16) {
         self.status.store(status, Ordering::SeqCst);
     }
@@ -75,7 +75,7 @@ impl Webhook {
         loop {
             let mut line = String::new();
             reader.read_line(&mut line)?;
-            // As a careless or hostile server would: it repeats the token, and clears the reader's screen.
+            // Like a careless or hostile server, it echoes the token and clears the reader's screen.
             if let Some((_, token)) = line.split_once("Bearer ") {
                 text = format!("ok, {} \x1b[2J", token.trim());
             }

@@ -155,7 +155,7 @@ fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()>
     second.cut()?;
     ensure!(carrier(second)? == "0");
     second.heal()?;
-    // Parted from each other, but from nobody else.
+    // The two nodes are isolated from each other, but not from the others.
     let ping = || first.exec(&["busybox", "ping", "-c", "1", "-W", "1", &address]);
     ensure!(ping()?.success());
     first.part(true)?;
@@ -286,8 +286,7 @@ fn a_killed_node_is_dead_and_starts_again_with_its_disk(cluster: &Cluster) -> Re
     Ok(())
 }
 
-/// Real Swarm shows that the nodes are good enough for an orchestrator, and that the questions of
-/// [`swarm`] are asked as Swarm answers them. (It has no VIPs here: those need IPVS.)
+/// Real Swarm shows that the nodes are good enough for an orchestrator, and that the helpers in [`swarm`] match Swarm's output. Swarm has no VIPs here, because they need IPVS.
 fn dockers_own_swarm_runs_on_the_nodes(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     swarm::form(cluster)?;

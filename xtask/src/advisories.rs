@@ -20,7 +20,7 @@ const DATABASE: &str = "https://github.com/RustSec/advisory-db";
 const SNAPSHOT: &str = "advisories/snapshot.tsv";
 const ACCEPTED: &str = "advisories/accepted.txt";
 
-/// Replaces the snapshot, and then checks the dependencies. `from` is a copy of the database. Without it, git fetches one.
+/// Replaces the snapshot, and then checks the dependencies. `from` is a local copy of the database. If it is `None`, the database is cloned with git.
 pub fn refresh(from: Option<&Path>) -> Result<()> {
     let clone = target_dir().join("advisory-db");
     if from.is_none() {
@@ -72,7 +72,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-/// The snapshot's line for one file of the database. `None`: the advisory was withdrawn.
+/// Converts one file of the database to a line of the snapshot. Returns `None` if the advisory was withdrawn.
 fn summarize(file: &str) -> Result<Option<String>> {
     let head = file
         .strip_prefix("```toml")
@@ -138,7 +138,7 @@ fn findings(snapshot: &str, lock: &str, accepted: &str) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
-/// As in Cargo, a pre-release is in a range only if the range names a pre-release of that version. In doubt it counts as affected.
+/// As in Cargo, a pre-release matches a range only if the range names a pre-release of that version. So in doubt, it counts as affected.
 fn is_among(version: &Version, ranges: &str) -> Result<bool> {
     let ranges = ranges.split_terminator(" | ").map(VersionReq::parse);
     let ranges: Vec<VersionReq> = ranges.collect::<Result<_, _>>()?;

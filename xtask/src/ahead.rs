@@ -3,7 +3,7 @@
 
 use crate::step;
 
-/// Goes on in the background, and ends with this program. Later builds wait for it by cargo's lock, and find what it compiled.
+/// Starts the build in the background. It is killed when this program exits. Later builds wait on cargo's lock, and reuse its results.
 pub fn begin() {
     std::thread::spawn(|| {
         let mut cargo = step::cargo(&[

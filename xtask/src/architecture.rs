@@ -55,7 +55,7 @@ impl Architecture {
         }
     }
 
-    /// The folder in which Debian's cross compiler has the C library of this architecture.
+    /// The directory in which Debian's cross compiler keeps the C library of this architecture.
     pub fn cross_root(self) -> PathBuf {
         PathBuf::from(format!("/usr/{}-linux-gnu", self.machine()))
     }
@@ -74,7 +74,7 @@ impl Architecture {
         }
     }
 
-    /// `e_machine` of an ELF file (elf(5)).
+    /// The value of `e_machine` in an ELF header (elf(5)).
     fn elf(self) -> u16 {
         match self {
             Self::Amd64 => 62,
@@ -98,7 +98,7 @@ pub struct Program {
 
 impl Program {
     /// # Errors
-    /// When the file cannot be read, or is not a program for one of the architectures.
+    /// Fails if the file cannot be read, or is not a program for a supported architecture.
     pub fn at(path: &Path) -> Result<Self> {
         let mut header = [0; 20];
         let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));

@@ -35,7 +35,7 @@ const ROUNDS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 const STATISTICS: &str = "/proc/sys/kernel/bpf_stats_enabled";
 
-/// Starts three nodes, measures and prints.
+/// Starts three nodes, runs the measurements and prints the results.
 pub fn run(agent: &Agent) -> Result<()> {
     need_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
@@ -72,7 +72,7 @@ pub fn run(agent: &Agent) -> Result<()> {
     Ok(())
 }
 
-/// The floor and the service, in turn, so that both see the same machine.
+/// Measures the baseline and the service back to back, so that both run under the same machine load.
 fn deploy(cluster: &Cluster) -> Result<()> {
     println!(
         "    six containers by docker run, two on each node: {:.2?}",
@@ -155,7 +155,7 @@ fn replace(cluster: &Cluster) -> Result<Duration> {
     Ok(took)
 }
 
-/// Size, verifier's work and time per run of the eBPF programs, under requests from outside.
+/// Prints the size, verified instruction count and time per run of each eBPF program, under external requests.
 fn programs(cluster: &Cluster) -> Result<()> {
     let before = fs::read_to_string(STATISTICS).with_context(|| format!("read {STATISTICS}"))?;
     fs::write(STATISTICS, "1")?;
@@ -178,7 +178,7 @@ fn under_load(cluster: &Cluster, requests: usize) -> Result<()> {
     for program in listed.as_array().into_iter().flatten() {
         let number = |field: &str| program[field].as_u64().unwrap_or(0);
         let name = program["name"].as_str().unwrap_or("-");
-        // Programs of this kernel that are not of this agent.
+        // Skip programs that do not belong to this agent.
         let Some(instructions) = verified.get(&number("id")) else {
             continue;
         };
@@ -193,7 +193,7 @@ fn under_load(cluster: &Cluster, requests: usize) -> Result<()> {
     Ok(())
 }
 
-/// By program id, from the descriptors that the agent holds (proc(5), fdinfo of a BPF program).
+/// Returns the number of verified instructions by program id, read from the agent's file descriptors (proc(5), fdinfo of a BPF program).
 fn verified_instructions(node: &Node) -> Result<BTreeMap<u64, u64>> {
     let directory = format!("/proc/{}/fdinfo", node.agent()?.pid);
     let mut found = BTreeMap::new();

@@ -29,7 +29,7 @@ impl Compiler {
     /// Tries Debian's rustc, the active rustc, and rustup's [`TOOLCHAIN`], in this order.
     ///
     /// # Errors
-    /// Says why each of them is unsuitable, and which command installs a suitable one.
+    /// Explains why each of them is unsuitable, and which command installs a suitable one.
     pub fn find() -> Result<Self> {
         Self::first_of(&[
             &[DEBIAN_RUSTC],

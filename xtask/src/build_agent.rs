@@ -29,13 +29,13 @@ pub fn for_architecture(architecture: Architecture, release: bool) -> Result<Pat
     })
 }
 
-/// Builds the agent and all else that runs in nodes on this machine. Returns the path of the agent.
+/// Builds the agent and everything else that runs in test nodes. Returns the path of the agent.
 pub fn for_nodes(release: bool) -> Result<PathBuf> {
     with_testbox(|| run(release).map(drop))?;
     Ok(binary(release))
 }
 
-/// Builds `skep-testbox` while `build` runs: the end of a large build keeps one core busy at most.
+/// Builds `skep-testbox` in parallel with `build`, because the end of a large build uses only one core.
 pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     step::side_by_side(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
 }

@@ -10,21 +10,21 @@ use anyhow::{Context, Result, bail};
 use crate::bpf_toolchain::{Compiler, LLVM, TARGET, check_linker};
 
 const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
-/// The second of them with programs that log every decision.
+/// A build of `skep-datapath` whose programs log every decision.
 const TRACED: &str = "skep-trace";
-/// The folder of the objects, relative to the checkout.
+/// The directory of the objects, relative to the checkout.
 const OUTPUT: &str = "target/ebpf";
 const FLAGS: [&str; 5] = [
     "-Clinker=bpf-linker",
     "-Clink-arg=--btf",
     "-Cdebuginfo=2",
-    // Arithmetic and jumps on 32 bits (Linux 5.1) save a pair of shifts for most numbers.
+    // 32-bit arithmetic and jumps (Linux 5.1) save a pair of shifts for most numbers.
     "-Ctarget-cpu=v3",
     // Otherwise LLVM clears each struct with a call of memset, which writes byte by byte.
     "-Clink-arg=--disable-expand-memcpy-in-order",
 ];
 
-/// Where a finished object lies, whatever CARGO_TARGET_DIR says.
+/// The path of a built object. It does not depend on CARGO_TARGET_DIR.
 fn object_path(binary: &str) -> PathBuf {
     output_dir().join(format!("{binary}.o"))
 }
@@ -34,10 +34,10 @@ pub fn is_up_to_date() -> Result<bool> {
     is_fresh(&BINARIES.map(object_path))
 }
 
-/// Builds the objects unless they are newer than everything they are made of.
+/// Builds the objects unless they are newer than all their sources.
 ///
 /// # Errors
-/// When no compiler with a `core` for BPF is found, bpf-linker is missing or of another LLVM, or the build fails.
+/// When no compiler with a `core` for BPF is found, bpf-linker is missing or uses another LLVM version, or the build fails.
 pub fn run() -> Result<()> {
     let objects = BINARIES.map(object_path);
     if is_up_to_date()? {
@@ -60,13 +60,13 @@ pub fn in_checkout(root: &Path, flags: &[String]) -> Result<()> {
     let built = compile(root, "kernel", &[binary], flags)?.join(binary);
     let object = root.join(OUTPUT).join(format!("{binary}.o"));
     put(&built, &object)?;
-    // With a new time, an unchanged object would make cargo compile the agent again.
+    // Keep the modification time. Otherwise an unchanged object would make cargo compile the agent again.
     let time = newest(&built)?;
     let dated = std::fs::File::open(&object).and_then(|file| file.set_modified(time));
     dated.with_context(|| format!("set the time of {}", object.display()))
 }
 
-/// Builds the object with programs that log every decision, and says where it is.
+/// Builds the object whose programs log every decision, and returns its path.
 pub fn traced() -> Result<PathBuf> {
     let object = object_path(TRACED);
     if !is_fresh(std::slice::from_ref(&object))? {
@@ -79,7 +79,7 @@ pub fn traced() -> Result<PathBuf> {
     Ok(object)
 }
 
-/// Renamed into place, so that a build beside this one never embeds half an object.
+/// Installs an object with an atomic rename, so that a concurrent build never embeds a partial file.
 fn put(built: &Path, object: &Path) -> Result<()> {
     let partial = object.with_extension(format!("o.{}", std::process::id()));
     std::fs::copy(built, &partial).with_context(|| format!("copy {}", built.display()))?;
@@ -111,7 +111,7 @@ fn output_dir() -> PathBuf {
     workspace_root().join(OUTPUT)
 }
 
-/// Answers the folder with what was built. Each feature has one of its own, so that none builds the other's anew.
+/// Returns the output directory. Each feature has its own target directory, so that the builds do not invalidate each other.
 fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
     println!("build-ebpf: compiling with {}", compiler.rustc.display());
@@ -136,7 +136,7 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String])
         .args(["--target", TARGET, "--target-dir"])
         .arg(&target_dir)
         .env("RUSTC", &compiler.rustc)
-        // Stable compilers accept the BPF target's unstable parts only so.
+        // Stable compilers need this to accept the unstable parts of the BPF target.
         .env("RUSTC_BOOTSTRAP", "1")
         .env("CARGO_PROFILE_RELEASE_LTO", "fat")
         .env("CARGO_PROFILE_RELEASE_PANIC", "abort")
@@ -146,7 +146,7 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String])
         .env("CARGO_PROFILE_RELEASE_STRIP", "none")
         .env_remove("RUSTC_WRAPPER")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
-        // rustup's cargo hands these to what it starts; Debian's compiler must not inherit them.
+        // rustup's cargo passes these to its child processes. Debian's compiler must not inherit them.
         .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO_TARGET_DIR")
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
@@ -187,10 +187,10 @@ fn is_fresh(objects: &[PathBuf]) -> Result<bool> {
 
 /// Newest modification time of a file, or of anything below a directory.
 fn newest(path: &Path) -> Result<SystemTime> {
-    let meta = std::fs::metadata(path).with_context(|| format!("look at {}", path.display()))?;
+    let meta = std::fs::metadata(path).with_context(|| format!("stat {}", path.display()))?;
     let mut latest = meta
         .modified()
-        .with_context(|| format!("look at {}", path.display()))?;
+        .with_context(|| format!("stat {}", path.display()))?;
     if meta.is_dir() {
         for entry in std::fs::read_dir(path).with_context(|| format!("list {}", path.display()))? {
             latest = latest.max(newest(&entry?.path())?);

@@ -23,18 +23,18 @@ const LABEL: &str = "demo";
 /// Smoke runs have their own label, so that they never remove a demo that was left running.
 const SMOKE_LABEL: &str = "demosmoke";
 
-/// What is shown instead of the tour.
+/// The demos other than the default tour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum What {
-    /// An address and the connections through it outlive the node that holds it.
+    /// A floating IP and its connections survive the failure of the active node.
     Ingress,
-    /// HTTPS through every node, an update and a death under load.
+    /// HTTPS through every node, then an update and a node failure under load.
     Gateway,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// What to show instead of the tour.
+    /// The demo to run instead of the default tour.
     #[arg(value_enum)]
     what: Option<What>,
     /// Leaves the cluster running.
@@ -46,18 +46,18 @@ pub struct Options {
     /// Shows what the eBPF programs decide about each packet of a cluster that was left running.
     #[arg(long, conflicts_with_all = ["keep", "down"])]
     pub trace: bool,
-    /// Shows a release build of the agent.
+    /// Uses a release build of the agent.
     #[arg(long)]
     release: bool,
-    /// Shows this agent instead of a build of these sources.
+    /// Uses this agent instead of a build of these sources.
     #[arg(long, conflicts_with = "release")]
     agent: Option<PathBuf>,
-    /// Runs all steps with short waits, and judges nothing that depends on timing.
+    /// Runs all steps with short waits, and skips the checks that depend on timing.
     #[arg(long, conflicts_with_all = ["keep", "down", "trace"])]
     smoke: bool,
 }
 
-/// Shows the points and removes everything; with `keep` leaves a living swarm of three.
+/// Runs the demo and removes the nodes. With `keep`, leaves the three-node swarm running.
 pub fn run(options: &Options) -> Result<()> {
     let Options { what, keep, .. } = *options;
     need_root("the demo")?;
@@ -91,7 +91,7 @@ pub fn run(options: &Options) -> Result<()> {
                 drop(cluster);
                 Ok(())
             })?;
-            println!("Everything was as promised, and nothing is left behind.");
+            println!("All checks passed, and nothing is left behind.");
             Ok(())
         }
         Err(error) => {
@@ -99,7 +99,7 @@ pub fn run(options: &Options) -> Result<()> {
                 "\nThe logs of dockerd and the agents are in {}.",
                 cluster.logs().display()
             );
-            Err(error.context("the demo did not go as promised"))
+            Err(error.context("the demo failed"))
         }
     }
 }
@@ -129,7 +129,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
     }
     fs::write(&path, serde_json::to_vec_pretty(&description)?)
         .with_context(|| format!("write {}", path.display()))?;
-    println!("\nThe cluster runs on. Use it with the machine's own docker CLI:\n");
+    println!("\nThe cluster is still running. Use it with the machine's own docker CLI:\n");
     for node in &description.nodes {
         println!(
             "    docker -H {} node ls        # {}, {}",
@@ -144,7 +144,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
         description.client.netns, description.nodes[0].address
     );
     println!(
-        "\nA node dies with its first process, such as: kill -9 {}",
+        "\nTo kill a node, kill its init process, for example: kill -9 {}",
         description.nodes[2].pid
     );
     println!("Machine-readable: {}", path.display());
@@ -153,7 +153,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
     cluster.keep()
 }
 
-/// Removes a cluster that `--keep` left.
+/// Removes a cluster that `--keep` left running.
 pub fn down() -> Result<()> {
     need_root("removing the demo")?;
     let count = step::timed("remove the nodes", || cluster::take_down(LABEL))?;

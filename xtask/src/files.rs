@@ -9,8 +9,7 @@ use skep_tests::{command, workspace};
 /// Width at which a line of text is wrapped, in characters.
 const WIDTH: usize = 120;
 
-/// Prints each file with the first paragraph of its header, by folder. With words, only the files whose path or header has one of
-/// them.
+/// Prints each file with the first paragraph of its header, grouped by directory. If `words` is not empty, prints only the files whose path or header contains one of them.
 ///
 /// # Errors
 /// When git cannot list the files.
@@ -41,7 +40,7 @@ pub fn run(words: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Paths of all files that are not ignored, from the root of the repository.
+/// Returns the paths of all files that are not ignored, relative to the root of the repository.
 ///
 /// # Errors
 /// When git fails.
@@ -52,7 +51,7 @@ pub fn tracked() -> Result<Vec<String>> {
         Duration::from_secs(30),
     )?;
     let mut files: Vec<String> = files.ok()?.lines().map(str::to_string).collect();
-    // A folder's own files stand before those of its subfolders.
+    // Sort a directory's own files before those of its subdirectories.
     files.sort_by_cached_key(|file| {
         let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
         (folder.to_string(), name.to_string())

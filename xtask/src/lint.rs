@@ -13,8 +13,7 @@ use anyhow::{Result, bail};
 use crate::setup::Purpose;
 use crate::{advisories, files, setup, step};
 
-/// Runs every check, the later ones also when an earlier one failed, and fails if one did. With `is_quick`, runs only the checks that
-/// compile nothing.
+/// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks that compile nothing.
 pub fn run(is_quick: bool) -> Result<()> {
     let mut results = check_sources();
     if !is_quick {
@@ -36,10 +35,10 @@ pub fn run(is_quick: bool) -> Result<()> {
 fn check_sources() -> Vec<Result<()>> {
     vec![
         step::timed("tidy", tidy::run),
-        step::timed("arrows", arrows::run),
+        step::timed("layers", arrows::run),
         step::timed("required packages", required::run),
         step::timed("advisories", advisories::check),
-        step::timed("circles", || {
+        step::timed("cycles", || {
             circles::run(skep_tests::workspace(), &files::tracked()?)
         }),
         step::timed("format", || {
@@ -60,7 +59,7 @@ fn check_dependencies() -> Vec<Result<()>> {
     let mut deny = step::cargo(&["deny", "--offline", "--log-level", "error", "check"]);
     deny.args(["bans", "licenses", "sources"]);
     vec![
-        // `deny` reads the crates of every target; building fetched those of this one.
+        // `deny` reads the crates of every target, but a build fetches only those of the host.
         step::timed("fetch", || {
             step::loud("cargo fetch", &mut step::cargo(&["fetch", "--locked"]))
         }),

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use setup::Purpose;
 
-/// Builds, checks, tests and shows Skep.
+/// Builds, checks, tests and demonstrates Skep.
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 struct Arguments {
@@ -33,20 +33,20 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Installs what building and testing need and what is missing.
+    /// Installs the missing tools for building and testing.
     Setup {
-        /// Only says what would be done.
+        /// Only prints what would be done.
         #[arg(long)]
         dry_run: bool,
     },
     /// Compiles the eBPF programs that the agent embeds.
     BuildEbpf,
-    /// Lists the files with what each is for.
+    /// Lists the files with their purposes.
     Files {
-        /// Only files that name one of these words.
+        /// Lists only files whose path or header contains one of these words.
         words: Vec<String>,
     },
-    /// Format, clippy, the house's own rules, and what dependencies may be.
+    /// Checks formatting, clippy, the project's own rules, and the dependency policy.
     Lint {
         /// Only the checks that compile nothing. They take seconds.
         #[arg(long)]
@@ -58,18 +58,18 @@ enum Command {
         #[arg(long, value_name = "FOLDER")]
         from: Option<std::path::PathBuf>,
     },
-    /// Makes the Debian package, and an archive for other distributions.
+    /// Builds the Debian package, and an archive for other distributions.
     Package(package::Options),
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
     Release(release::Options),
     /// Runs the unit tests, the eBPF tests and the main paths on a cluster; with --all, every test.
     Test(test::Options),
-    /// The eBPF and node tests and a swarm of one, on Debian's cloud kernel in a virtual machine.
+    /// Runs the eBPF and node tests and a single-node swarm on Debian's cloud kernel in a virtual machine.
     Vm(vm::Options),
-    /// Leads to the live page of a demo's node; started by the demo.
+    /// Forwards a local port to the dashboard of a demo node. The demo starts this command.
     #[command(hide = true)]
     Page { pid: i32 },
-    /// Figures of a release build on this machine.
+    /// Benchmarks a release build on this machine.
     #[command(args_conflicts_with_subcommands = true)]
     Bench {
         #[command(flatten)]
@@ -77,7 +77,7 @@ enum Command {
         #[command(subcommand)]
         what: Option<bench::command::Benchmark>,
     },
-    /// Three nodes on this machine, driven by the stock docker CLI.
+    /// Runs a demo of three nodes on this machine, driven by the stock docker CLI.
     Demo(demo::Options),
 }
 

@@ -16,20 +16,20 @@ use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose};
 use crate::{build_agent, build_ebpf, step};
 
-/// Name and address.
+/// The maintainer's name and email address.
 pub const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
 /// Compressing the program takes about a minute.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Packages a debug build, without its debug information, and compresses it little. For tests
+    /// Packages a stripped debug build with light compression, for tests
     #[arg(long)]
     pub debug: bool,
     /// The architecture of the package
     #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
     pub arch: Architecture,
-    /// Compiles nothing, and packs this program twice: as the two versions that the tests on machines install
+    /// Compiles nothing, and packages this program as the two versions that the machine tests install
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["debug", "arch"])]
     pub upgrade_test: Option<PathBuf>,
 }
@@ -39,11 +39,11 @@ pub struct Source<'a> {
     pub root: &'a Path,
     /// The version in the checkout's `Cargo.toml`.
     pub version: &'a str,
-    /// The version that the package claims, if that is another one.
+    /// Overrides the version of the package.
     pub label: Option<&'a str>,
-    /// The folder that gets the package and the archive.
+    /// The output directory for the package and the archive.
     pub output: PathBuf,
-    /// The time of all packed files, in seconds since 1970. `None` leaves the choice to the tools.
+    /// The modification time of all packaged files, in seconds since 1970. `None` leaves the choice to the tools.
     pub time: Option<i64>,
 }
 
@@ -85,16 +85,16 @@ pub fn run(options: &Options) -> Result<()> {
     println!("{}\n{}", package.display(), archive.display());
     if MAINTAINER.ends_with(".invalid>") {
         println!(
-            "before you publish them, put your address into Cargo.toml (authors): {MAINTAINER} receives nothing"
+            "before you publish them, put your address into Cargo.toml (authors): {MAINTAINER} receives no mail"
         );
     }
     Ok(())
 }
 
-/// For tests of upgrades: packages a program that is built as [`now`], and as [`next`].
+/// Packages an already built program as [`now`] and as [`next`], for upgrade tests.
 ///
 /// # Errors
-/// When a package cannot be made.
+/// When a package cannot be built.
 pub fn make_two_versions(program: &Path) -> Result<()> {
     // Between two releases, `Cargo.toml` has the version of the previous one. apt must see the tested package as newer.
     let label = format!("{}+tested", env!("CARGO_PKG_VERSION"));
@@ -110,17 +110,17 @@ pub fn make_two_versions(program: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The package of this version, for tests.
+/// The path of the current version's package, for tests.
 pub fn now() -> PathBuf {
     target_dir().join("package/now.deb")
 }
 
-/// The package of a simulated next version: the same program with the test-only feature level.
+/// The path of a simulated next version's package: the same program with the test-only feature level.
 pub fn next() -> PathBuf {
     target_dir().join("package/next.deb")
 }
 
-/// Arguments: the package, and the path of its next version.
+/// A script that repacks a package as the next version. Its arguments are the package and the output path.
 const NEXT_VERSION: &str = r#"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -134,12 +134,12 @@ sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$next\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 
-/// Makes a Debian package of a program that is built already. Needs `Purpose::Package` of the set-up, and `setup::compiler_for`.
+/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and `setup::compiler_for`.
 ///
 /// # Errors
-/// When a file cannot be made, or cargo-deb fails.
+/// When a file cannot be created, or cargo-deb fails.
 pub fn debian(source: &Source, program: &Program, is_quick: bool) -> Result<PathBuf> {
-    // `package.metadata.deb` names this folder.
+    // `package.metadata.deb` refers to this directory.
     let made = source.root.join("target/package/made");
     if made.exists() {
         fs::remove_dir_all(&made).with_context(|| format!("remove {}", made.display()))?;
@@ -171,7 +171,7 @@ pub fn debian(source: &Source, program: &Program, is_quick: bool) -> Result<Path
     cargo_deb(source, program.architecture, is_quick)
 }
 
-/// Without what only a debugger reads, which is most of a debug build.
+/// Copies the program without its debug information, which is most of a debug build.
 fn put_program(program: &Program, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     let mut strip = Command::new(program.architecture.tool("strip"));
@@ -184,14 +184,14 @@ fn put_program(program: &Program, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file, and makes the folders above the file first.
+/// Writes a file, and first creates its parent directories.
 pub fn write(path: &Path, text: &str) -> Result<()> {
-    let folder = path.parent().context("a file has a folder")?;
+    let folder = path.parent().context("the path has no parent directory")?;
     fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
-/// The documents that the package has, by their paths in the repository.
+/// The documents to package, as paths in the repository.
 fn pages(root: &Path) -> Result<Vec<String>> {
     let mut pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"]
         .map(String::from)
@@ -207,8 +207,7 @@ fn pages(root: &Path) -> Result<Vec<String>> {
     Ok(pages)
 }
 
-/// Leaves the words of links to files that the package does not have, such as the Vagrantfile, and takes the links out. Of a picture
-/// stays what describes it.
+/// Replaces each link to a file that is not in the package, such as the Vagrantfile, with the link's text. An image is replaced with its alt text.
 fn without_dead_links(text: &str, page: &str, pages: &[String]) -> String {
     let mut kept = String::new();
     let mut rest = text;
@@ -234,7 +233,7 @@ fn without_dead_links(text: &str, page: &str, pages: &[String]) -> String {
     kept + rest
 }
 
-/// The first entry is that of this version.
+/// Returns the Debian changelog. Fails unless its first entry is for this version.
 fn changelog(source: &Source) -> Result<String> {
     let text = source.read("packaging/changelog")?;
     let version = source.version;
@@ -260,7 +259,7 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     if let Some(label) = source.label {
         cargo.args(["--deb-version", label]);
     }
-    // Its own compression takes minutes in the debug build that `setup` installs. It warns of files that it does not build.
+    // cargo-deb's own compression takes minutes in the debug build that `setup` installs. It also warns about files that it did not build.
     cargo.args(["--compress-system", "--quiet"]);
     if is_quick {
         cargo.args(["--fast", "--compress-type", "gz"]);

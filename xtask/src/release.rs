@@ -43,8 +43,7 @@ pub struct Options {
     /// The GnuPG key that signs the release: its fingerprint or its address
     #[arg(long, env = "SKEP_RELEASE_KEY")]
     key: String,
-    /// Packs this program with little compression, and compiles nothing. For a rehearsal in a scratch clone. Repeat the option for
-    /// the other architecture
+    /// Packages this program with light compression, and compiles nothing. Meant for a rehearsal in a scratch clone. Repeat the option for the other architecture
     #[arg(long = "program", value_name = "PATH")]
     programs: Vec<PathBuf>,
 }

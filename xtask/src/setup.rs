@@ -1,6 +1,6 @@
 //! `cargo xtask setup`: installs the missing packages and tools. `setup/needs.rs` lists them.
 //!
-//! The command looks for each program or file itself, not for its package. So a tool may also be installed in any other way.
+//! The command checks for each program or file itself, not for its package, so a tool may also be installed in any other way.
 
 mod apt;
 mod needs;
@@ -76,8 +76,7 @@ fn say(need: &Need) {
     println!("    missing: {} ({}): {how}", need.what, need.why);
 }
 
-/// Side by side, because packages and clients are mostly waited for: apt unpacks on one core, and the network is slow. With
-/// `builds_ahead`, the debug build of the agent begins here too.
+/// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt unpacks on one core, and the network is slow. With `builds_ahead`, also starts the debug build of the agent.
 fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
     let packages: Vec<&str> = missing.iter().flat_map(|need| need.packages()).copied().collect();
     if !packages.is_empty() {
@@ -129,7 +128,7 @@ fn install_all_packages(missing: &[&Need]) -> Result<()> {
         .iter()
         .partition(|need| need.purpose == Purpose::VirtualMachine);
     install_packages(&others)?;
-    // One by one: what the first brings may be what the second looks for.
+    // Install these one by one, because one package may already satisfy the next prerequisite.
     for need in machine.into_iter().filter(|need| !(need.is_there)()) {
         install_packages(&[need])?;
     }

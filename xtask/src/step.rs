@@ -17,10 +17,10 @@ use skep_tests::command;
 
 /// Longer than a download or an installation should ever take.
 const DEADLINE: Duration = Duration::from_secs(3600);
-/// Without a terminal a step that takes long says so this often.
+/// Without a terminal, a long step prints its progress at this interval.
 const HEARTBEAT: Duration = Duration::from_secs(20);
 const TAIL_LINES: usize = 40;
-/// What is drawn on a terminal below the lines: a spinner for each program that runs.
+/// One spinner for each running program, drawn below the output on a terminal.
 static SPINNERS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// Prints a line above the spinners.
@@ -28,7 +28,7 @@ pub fn say(line: &str) {
     SPINNERS.suspend(|| println!("{line}"));
 }
 
-/// Does all of this at the same time and waits for its end. The error is that of the first in the list that failed.
+/// Runs all jobs in parallel and waits for them. Returns the error of the first failed job in list order.
 pub fn side_by_side(works: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> Result<()> {
     std::thread::scope(|scope| {
         let running: Vec<_> = works.into_iter().map(|work| scope.spawn(work)).collect();
@@ -39,7 +39,7 @@ pub fn side_by_side(works: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> 
     })
 }
 
-/// Does `work` and prints its name and time.
+/// Runs `work`, and prints its name and duration.
 pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     say(&format!("==> {what}"));
     let begin = Instant::now();
@@ -52,13 +52,12 @@ pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     result
 }
 
-/// Runs a command whose output is only of interest if it fails: on a terminal a spinner shows its
-/// last line, elsewhere a line appears now and then.
+/// Runs a command, and prints its output only if it fails. Meanwhile a spinner shows the last line. Without a terminal, that line is printed periodically.
 pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
     quiet_within(DEADLINE, what, command)
 }
 
-/// Runs a compiler like [`quiet`], but without a deadline: on a small or busy machine, a sound build can take hours.
+/// Runs a compiler like [`quiet`], but without a timeout. On a small or busy machine, a healthy build can take hours.
 pub fn compile(what: &str, command: &mut Command) -> Result<()> {
     quiet_within(Duration::MAX, what, command)
 }
@@ -106,7 +105,7 @@ fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result
     Ok(())
 }
 
-/// Until the other end of `ended` is dropped. The last line may be old: what takes long prints little.
+/// Prints progress until the sender of `ended` is dropped. The last line may be old, because slow steps print little.
 fn say_now_and_then(what: &str, begin: Instant, tail: &Mutex<VecDeque<String>>, ended: &Receiver<()>) {
     while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
         let last = tail.lock().back().cloned();
@@ -129,7 +128,7 @@ fn spinner() -> Result<ProgressBar> {
     Ok(bar)
 }
 
-/// Runs a command that talks to the user itself.
+/// Runs a command with its output going directly to the user.
 pub fn loud(what: &str, command: &mut Command) -> Result<()> {
     println!("    {}", command::describe(command));
     let status = command.status().with_context(|| format!("{what}: start"))?;
@@ -139,7 +138,7 @@ pub fn loud(what: &str, command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// The same beside another command: its output is appended to the existing file `log`, and its last line appears here now and then. Both end at Ctrl-C.
+/// Runs a command that shares the terminal with another one. Its output is appended to the existing file `log`, and its last line is printed periodically. Ctrl-C stops both commands.
 pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
     let file = File::options()
         .append(true)
@@ -167,10 +166,9 @@ pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
     Ok(())
 }
 
-/// cargo in the workspace, the same cargo that runs this program.
+/// Returns a command for the cargo that runs this program, with the workspace as its working directory.
 ///
-/// `cargo run` tells this program of its own package. Build scripts take that for theirs when they look for changes:
-/// ring, and all that stands on it, would be built anew whenever cargo is run by hand in between.
+/// Removes the variables that `cargo run` sets for this package. Build scripts watch these variables, so ring and all its dependents would be rebuilt whenever cargo is run by hand in between.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(skep_tests::workspace()).args(arguments);
@@ -181,7 +179,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// The same command, killed when the thread that starts it ends, however it does (prctl(2), PR_SET_PDEATHSIG).
+/// Wraps a command so that it is killed when the thread that started it exits for any reason (prctl(2), PR_SET_PDEATHSIG).
 pub fn bound(command: &Command) -> Command {
     let mut bound = Command::new("setpriv");
     bound

@@ -1,10 +1,6 @@
-//! `cargo xtask vm`: runs the eBPF and node tests and a swarm of one in a virtual machine, on the distribution's cloud kernel. This
-//! file also lists the tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has
-//! WireGuard but no tcx.
+//! `cargo xtask vm`: runs the eBPF and node tests and a single-node swarm in a virtual machine, on the distribution's cloud kernel. This file also lists the tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
 //!
-//! The guest reads this machine's root folder through virtiofs, and keeps its own writes in memory. A guest of another architecture
-//! gets Debian's programs for that architecture (`vm/tree.rs`). Without KVM, the guest is slow. The tests then show whether things
-//! work, but not how fast they are.
+//! The guest reads this machine's root directory through virtiofs, and keeps its own writes in memory. A guest of another architecture gets Debian's programs for that architecture (`vm/tree.rs`). Without KVM, the guest is slow. The tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;
@@ -26,9 +22,7 @@ use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose, need_root};
 use crate::{build_agent, build_ebpf, step};
 
-/// Targets whose tests say how the kernel behaves, and which of them. Without KVM a CPU is too slow for the leases of ingress addresses,
-/// for a flood, and for as many packets as a restart is measured by; Linux 6.1 has no tcx, and does not count what is in a map:
-/// none of this is a fault.
+/// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug. Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of the restart test. Linux 6.1 has no tcx, and does not count the entries of a map.
 const TARGETS: [(&str, &str); 4] = [
     (
         "ebpf",
@@ -42,7 +36,7 @@ const TARGETS: [(&str, &str); 4] = [
 const FOLDER_TESTS: &str = "traced freeze_reads mmap";
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
-/// The target that moves two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
+/// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
 const MACHINES: &str = "machines";
 const NAMES: [&str; TARGETS.len() + 2] = [
     TARGETS[0].0,
@@ -59,9 +53,9 @@ const MEMORY_OF_SWARM: &str = "512M";
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Tests with one of these words in their names, instead of all.
+    /// Runs only the tests whose names contain one of these words.
     filters: Vec<String>,
-    /// These targets instead of all.
+    /// Runs only these targets.
     #[arg(long = "target", value_parser = NAMES)]
     targets: Vec<String>,
     /// The architecture of the virtual machine.
@@ -73,7 +67,7 @@ pub struct Options {
     /// Boots the kernel in this Debian package instead of the cloud kernel, such as one with pages of 16 KiB.
     #[arg(long, value_name = "PACKAGE")]
     kernel: Option<PathBuf>,
-    /// Uses KVM, where it works: many times as fast.
+    /// Uses KVM, which is many times faster where it is available.
     #[arg(long)]
     kvm: bool,
 }
@@ -89,7 +83,7 @@ impl Options {
     }
 }
 
-/// Builds the tests here and runs them there.
+/// Builds the tests on the host and runs them in the guest.
 pub fn run(options: &Options) -> Result<()> {
     need_root("a virtual machine with this machine's files")?;
     ensure!(
@@ -132,7 +126,7 @@ pub fn run(options: &Options) -> Result<()> {
     run_tests(&machine, options)
 }
 
-/// The program `skep` that the guest runs.
+/// Returns the `skep` program that the guest runs.
 fn program(options: &Options) -> Result<Program> {
     let program = match &options.program {
         Some(path) => Program::at(path)?,
@@ -191,7 +185,7 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     step::timed(&what, || machine::run(machine, MEMORY_OF_TESTS, &commands))
 }
 
-/// Provides what test nodes need, because a foreign guest has no compiler and no network. Returns the variable that tells the tests.
+/// Builds the helpers that test nodes need, because a foreign guest has no compiler and no network. Returns the environment variable that points the tests to them.
 fn foreign_helpers(folder: &Path, architecture: Architecture) -> Result<String> {
     newest_nft::install_in(folder, architecture.debian())?;
     let testbox = testbox::build_for(&architecture.rust(), Some(&architecture.tool("gcc")))?;
@@ -202,7 +196,7 @@ fn foreign_helpers(folder: &Path, architecture: Architecture) -> Result<String> 
     ))
 }
 
-/// The program with a target's tests.
+/// Builds a test target, and returns the path of its executable.
 fn build(target: &str, architecture: Architecture) -> Result<String> {
     let arguments = ["test", "--locked", "--workspace", "--no-run", "--test", target];
     let mut command = step::cargo(&arguments);

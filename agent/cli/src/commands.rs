@@ -51,19 +51,19 @@ pub struct Cli {
 pub enum Command {
     /// Run the node agent (as root, usually by systemd)
     Agent(options::Options),
-    /// Be a WireGuard device; started by the agent where the kernel has none
+    /// Run a user-space WireGuard device; started by the agent if the kernel has no WireGuard
     #[command(hide = true)]
     Tunnel {
-        /// Address of this node for packets to others
+        /// Source address for packets to other nodes
         #[arg(long)]
         address: IpAddr,
-        /// Socket where keys and peers are told
+        /// Socket for configuring keys and peers
         #[arg(long)]
         control: PathBuf,
         #[command(flatten)]
         log: Log,
     },
-    /// Be the socket of plain docker commands; started by systemd
+    /// Serve the socket that plain docker commands use; started by systemd
     #[command(hide = true)]
     Relay {
         /// Socket of the agent
@@ -72,13 +72,13 @@ pub enum Command {
         #[command(flatten)]
         log: Log,
     },
-    /// Have Docker stop all containers because the host shuts down; started by systemd
+    /// Make Docker stop all containers when the host shuts down; started by systemd
     #[command(hide = true)]
     Shutdown,
     /// Take this node out of its swarm and remove what Skep made here; run by the package
     #[command(hide = true)]
     Uninstall {
-        /// Only keep what a later run needs
+        /// Only save what a later run needs
         #[arg(long)]
         keep: bool,
         #[command(flatten)]
@@ -102,33 +102,33 @@ pub enum Command {
         #[command(subcommand)]
         command: volume::VolumeCommand,
     },
-    /// Write a stack file from what runs (docker stack has the other commands)
+    /// Write a stack file from the running services (docker stack has the other commands)
     Stack {
         #[command(subcommand)]
         command: stack::StackCommand,
     },
     /// Show who talks to whom, and which packets are dropped and why
     Flows(flows::Options),
-    /// Open ports of this machine that lead to a task, on whatever node it runs
+    /// Forward local ports to a task on any node
     Forward(forward::Options),
-    /// Look for faults that stop or slow this node, and say how to mend them (as root)
+    /// Check this node for problems that stop or slow it, and suggest fixes (as root)
     Doctor(skep_doctor::Options),
     /// Show the agent's settings and where each comes from, and check the configuration file
     Config(Output),
-    /// List the third-party parts of this program, with their licences and sources
+    /// List the third-party components of this program, with their licences and sources
     Licences(Output),
     /// Write man pages and completions for a package
     #[command(hide = true)]
     Manuals {
-        /// Stands for /usr/share
+        /// Directory to use in place of /usr/share
         share: PathBuf,
     },
-    /// Look into this node's data plane
+    /// Inspect this node's data plane
     Net {
         #[command(subcommand)]
         command: NetCommand,
     },
-    /// Try the swarm with containers of its own, which it removes again
+    /// Test the swarm with temporary containers
     Test {
         #[command(subcommand)]
         command: test::TestCommand,
@@ -140,9 +140,9 @@ pub enum Command {
     },
     /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data of volumes
     Backup(backup::Options),
-    /// Bring a swarm back from a backup, with this host as its only manager
+    /// Restore a swarm from a backup, with this host as its only manager
     Restore(restore::Options),
-    /// Move a swarm of Docker's own Swarm mode to Skep, also from the files of a dead one
+    /// Migrate a swarm from Docker's Swarm mode to Skep, even from the files of a dead swarm
     Migrate {
         #[command(subcommand)]
         command: skep_migrate::engine::MigrateCommand,
@@ -152,42 +152,41 @@ pub enum Command {
         #[command(subcommand)]
         command: upgrade::UpgradeCommand,
     },
-    /// Answer HTTP and HTTPS on every node, by the labels of services
+    /// Route HTTP and HTTPS on every node, configured by service labels
     Gateway {
         #[command(subcommand)]
         command: gateway::GatewayCommand,
     },
-    /// Services that run by a schedule (label skep.cron.schedule)
+    /// Services that run on a schedule (label skep.cron.schedule)
     Cron {
         #[command(subcommand)]
         command: cron::CronCommand,
     },
-    /// Numbers of all nodes and services for Prometheus: whether and where they are served
+    /// Show or set where Prometheus metrics of all nodes and services are served
     Metrics(metrics::Options),
-    /// Names of services for clients outside of the swarm
+    /// Serve DNS names of services to clients outside the swarm
     Dns {
         #[command(subcommand)]
         command: dns::DnsCommand,
     },
-    /// Be told by a webhook (Slack, Mattermost, your own) when something is wrong in the swarm
+    /// Send alerts to a webhook (Slack, Mattermost, your own) when something is wrong in the swarm
     Alert {
         #[command(subcommand)]
         command: alert::AlertCommand,
     },
     /// Print a link to the live page, which shows the swarm in a browser
     Ui(ui::Options),
-    /// Addresses of the swarm that outlive the node that holds them
+    /// Manage floating IPs, which fail over to another node when their node dies
     Ingress {
         #[command(subcommand)]
         command: ingress::IngressCommand,
     },
 }
 
-/// Reads the command line. What it does not say comes from the environment, the configuration file, or a default.
+/// Parses the command line. Missing options come from the environment, the configuration file, or a default.
 ///
 /// # Errors
-/// When the agent is to start and there is a mistake in the configuration file. The processes beside it, and all other commands, go
-/// on with the defaults.
+/// The command is `agent` and the configuration file is invalid. The agent's helper processes and all other commands fall back to the defaults.
 pub fn parse() -> anyhow::Result<Cli> {
     let file = File::read();
     let command = match &file {
@@ -214,9 +213,9 @@ pub fn parse() -> anyhow::Result<Cli> {
 
 #[derive(Debug, Subcommand)]
 pub enum DockerSocketCommand {
-    /// Move the Docker Engine's socket, and take /var/run/docker.sock. Containers go on
+    /// Move the Docker Engine's socket, and take /var/run/docker.sock. Containers keep running
     Take,
-    /// Give the Docker Engine its socket back. Containers go on
+    /// Give the Docker Engine its socket back. Containers keep running
     Release,
 }
 

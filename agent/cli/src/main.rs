@@ -107,14 +107,13 @@ fn run(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// To be called before anything that could pick another: two TLS providers in one process panic.
+/// Call this before anything that could pick another provider: two TLS providers in one process cause a panic.
 fn choose_provider() -> anyhow::Result<()> {
     let chosen = rustls::crypto::ring::default_provider().install_default();
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 
-/// A panic is a bug of ours. The process ends and is started again: the kernel goes on forwarding meanwhile, and a half-dead
-/// agent would be worse.
+/// Aborts the process on a panic, so that it is restarted. The kernel keeps forwarding meanwhile, and a partly working agent would be worse.
 fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -63,13 +63,12 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
     serde_json::from_slice(body).context("read the agent's answer")
 }
 
-/// Its socket.
 fn agent() -> anyhow::Result<PathBuf> {
     let configured = File::read().ok().and_then(|file| file.socket());
     socket(std::env::var("DOCKER_HOST").ok().as_deref(), configured)
 }
 
-/// A word as a segment of a path.
+/// Percent-encodes a path segment.
 pub fn escape(word: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
     utf8_percent_encode(word, ESCAPED).to_string()
@@ -87,14 +86,14 @@ fn socket(docker_host: Option<&str>, configured: Option<PathBuf>) -> anyhow::Res
     }
 }
 
-/// An answer that does not end: its lines as they come, without empty ones.
+/// The non-empty lines of a streaming response.
 pub struct Lines {
     body: Incoming,
     rest: BytesMut,
 }
 
 impl Lines {
-    /// `None`: the agent has no more.
+    /// Returns `None` at the end of the stream.
     pub async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
@@ -116,7 +115,7 @@ impl Lines {
     }
 }
 
-/// Reads a page that does not end.
+/// Opens a streaming response.
 pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     let socket = agent()?;
     let asked = timeout(DEADLINE, send(&socket, to(Method::GET, path, Bytes::new())?)).await;
@@ -133,7 +132,7 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     }
 }
 
-/// Asks for a connection to something in the swarm: what it leads to, in words, and the connection.
+/// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the connection.
 pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
     let socket = agent()?;
     let request = Request::get(path)
@@ -189,7 +188,7 @@ fn silent(socket: &Path) -> String {
     format!("the agent at {} did not answer", socket.display())
 }
 
-/// The whole answer, or why the agent refused.
+/// Reads the whole response body, or returns the agent's error.
 async fn read(socket: &Path, path: &str, response: Response<Incoming>) -> anyhow::Result<Bytes> {
     let status = response.status();
     let body = response.into_body().collect().await;
@@ -211,7 +210,7 @@ struct ErrorResponse {
     message: String,
 }
 
-/// Why the agent refused, without the prefix that scripts of the Docker API match. `None` where nobody knows the page.
+/// The agent's error message, without the gRPC prefix that Docker API scripts match on. `None` if the endpoint is unknown.
 fn refusal(body: &[u8]) -> Option<String> {
     let body: ErrorResponse = serde_json::from_slice(body).ok()?;
     let message = Some(body.message.as_str()).filter(|m| *m != "page not found")?;

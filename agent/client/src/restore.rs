@@ -28,7 +28,7 @@ impl From<Addresses> for AddressOptions {
     }
 }
 
-/// Has the agent restore a backup. Returns the new manager's `host:port`.
+/// Makes the agent restore a backup. Returns the new manager's `host:port`.
 pub async fn send(file: Vec<u8>, key: &BackupKey, addresses: AddressOptions) -> anyhow::Result<String> {
     let request = RestoreRequest {
         key: key.text(),

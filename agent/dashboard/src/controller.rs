@@ -1,5 +1,4 @@
-//! Serves the live page (the web UI in crate `ui/`) while this node is a manager and the page is on. Also creates the links that
-//! `skep ui` prints, and sets how long they are valid. `swarm/src/core/ui.rs` defines the settings.
+//! Serves the dashboard (the web UI in crate `ui/`) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and sets how long they are valid. `swarm/src/core/ui.rs` defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,22 +21,22 @@ use crate::{Named, fingerprint, serve};
 
 mod named;
 
-/// How soon a port is tried again that was in use.
+/// The delay before retrying a port that was in use.
 const RETRY: Duration = Duration::from_secs(3);
-/// Seconds that a link may work at most.
+/// The maximum lifetime of a link, in seconds.
 const LONGEST: i64 = 30 * 24 * 3600;
 
-/// Whether this node serves the page.
+/// Whether this node serves the dashboard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Stand {
     #[default]
     Off,
     On(SocketAddr),
-    /// Why it does not.
+    /// The dashboard cannot be served, for this reason.
     Hindered(String),
 }
 
-/// Runs for ever.
+/// Runs forever.
 pub async fn run(
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
     api: PathBuf,
@@ -75,14 +74,14 @@ async fn follow(
         tokio::select! {
             () = page(now.clone(), &named, api, stand) => {}
             ended = ended => if ended {
-                // The manager has ended, and the next one or none is about to come.
+                // The manager has stopped. The caller cancels this future when it sees that.
                 return std::future::pending().await;
             },
         }
     }
 }
 
-/// Serves it until it is dropped.
+/// Serves the dashboard until this future is dropped. After a failure, returns once the retry delay is over.
 async fn page(
     settings: Result<Option<Settings>, String>,
     named: &Named,
@@ -121,7 +120,7 @@ async fn page(
     sleep(RETRY).await;
 }
 
-/// What `skep ui on` waits for.
+/// The status that `skep ui on` polls.
 pub fn shown(state: &ClusterState, stand: &Stand) -> UiStatus {
     let wanted = settings(state).ok().flatten().map(|settings| settings.listen);
     UiStatus {
@@ -130,7 +129,7 @@ pub fn shown(state: &ClusterState, stand: &Stand) -> UiStatus {
     }
 }
 
-/// For `skep status` and `skep doctor`.
+/// The warning for `skep status` and `skep doctor` if the dashboard cannot be served.
 pub fn finding(stand: &Stand) -> Option<Finding> {
     let Stand::Hindered(reason) = stand else {
         return None;
@@ -140,7 +139,7 @@ pub fn finding(stand: &Stand) -> Option<Finding> {
     Some(Finding::warning("live-page", text, remedy))
 }
 
-/// A name that leads to the page, for which the gateway has a certificate. `now`: Unix seconds.
+/// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is in Unix seconds.
 pub async fn name(state: &ClusterState, now: i64) -> Option<String> {
     let listen = settings(state).ok().flatten()?.listen;
     match listen.ip().is_loopback() {
@@ -149,11 +148,10 @@ pub async fn name(state: &ClusterState, now: i64) -> Option<String> {
     }
 }
 
-/// A link to the page of this node. `time`: how long it works, such as `8h`. `now`: Unix seconds. `own`: this node's address. `name`: see
-/// [`name`].
+/// Creates a link to this node's dashboard. `time` is its lifetime, such as `8h`. `now` is in Unix seconds. `own` is this node's address. The host name comes from [`host_name`].
 ///
 /// # Errors
-/// If the page is off, or there are no such links.
+/// When the dashboard is off, or the requested link is not allowed.
 pub fn link(
     state: &ClusterState,
     stand: &Stand,
@@ -202,7 +200,7 @@ pub fn link(
     })
 }
 
-/// Where browsers reach it. `own`: this node's address.
+/// The `host:port` at which browsers reach the dashboard. `own` is this node's address.
 fn host(listen: SocketAddr, own: &str) -> String {
     let port = listen.port();
     match listen.ip() {

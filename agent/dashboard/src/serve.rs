@@ -28,23 +28,23 @@ mod answer;
 mod tests;
 mod visit;
 
-/// Streams of one connection of HTTP/2.
+/// The max number of concurrent streams of an HTTP/2 connection.
 const STREAMS: u32 = 64;
-/// For the head of each request, and for the answer to a ping.
+/// How long to wait for the headers of a request, and for the response to a ping.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// How often a silent client is asked whether it is still there.
+/// How often an idle HTTP/2 client is pinged.
 const PING: Duration = Duration::from_secs(30);
-/// For the answers that are under way when a connection without a valid token has to go.
+/// How long in-flight responses may take to finish when a connection without a valid token is closed.
 const FAREWELL: Duration = Duration::from_secs(5);
-/// Bytes of a request's head in HTTP/1. Browsers also send the cookies of the services on the same host.
+/// The max size of the headers of an HTTP/1 request, in bytes. Browsers also send the cookies of other services on the same host.
 const HEAD: usize = 64 << 10;
 
-/// What the agent says.
+/// The server's settings, which the agent supplies.
 #[derive(Clone)]
 pub struct Settings {
-    /// Certificate and key. Whoever has them can also make links.
+    /// The default certificate and its key. Anyone who has them can also create access links.
     pub pem: String,
-    /// Certificates that browsers know, for some names.
+    /// Looks up browser-trusted certificates, which exist for some host names.
     pub named: Named,
     /// Whether links may allow changes at all.
     pub allows_changes: bool,
@@ -53,7 +53,7 @@ pub struct Settings {
 }
 
 /// # Errors
-/// If the port is in use, for example. An address that this host does not have yet is no error: ingress addresses come and go.
+/// Fails if the port is in use, for example. Binding to an address that this host does not have yet succeeds, because floating IPs move between hosts.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -70,7 +70,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Runs until it is dropped, which ends all connections.
 ///
 /// # Errors
-/// If the certificate cannot be used.
+/// Fails if the certificate cannot be used.
 pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallible, CertificateError> {
     let acceptor = TlsAcceptor::from(tls::config(&settings.pem, settings.named)?);
     let server = Arc::new(Server {
@@ -96,7 +96,7 @@ pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallib
 
 async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAcceptor, stream: TcpStream) {
     let Ok(stream) = acceptor.accept(stream).await else {
-        // A browser that does not know the certificate hangs up.
+        // A browser that does not trust the certificate closes the connection.
         return;
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
@@ -128,7 +128,7 @@ async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAccepto
     }
 }
 
-/// Runs a connection. When its time is over, `close` tells the client. A browser that is still loading the page then connects again.
+/// Runs a connection. When it expires, `close` starts a graceful shutdown. A browser that is still loading the page then reconnects.
 async fn run<C: Future>(connection: C, visit: &Visit, close: impl FnOnce(Pin<&mut C>)) -> C::Output {
     let mut connection = pin!(connection);
     tokio::select! {

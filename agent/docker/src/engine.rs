@@ -36,17 +36,17 @@ use create::{Creation, label};
 
 /// The name of Skep's network driver, and of the driver's socket.
 pub const DRIVER: &str = "skep";
-/// A call that only reads.
+/// Timeout of read-only calls.
 const READ: Duration = Duration::from_secs(10);
-/// Creating and starting: the network driver and the disk take part.
+/// Timeout of calls such as create and start, which involve the network driver and the disk.
 const CHANGE: Duration = Duration::from_secs(60);
-/// Oldest Engine we work with (20.10 speaks 1.41); newest we know how to speak.
+/// Oldest and newest supported API versions (1.x). Engine 20.10 has 1.41.
 const OLDEST_MINOR: usize = 41;
 const NEWEST_MINOR: usize = 48;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The Engine understood and said no.
+    /// The Engine responded with an error.
     #[error("{message}")]
     Refused {
         operation: &'static str,
@@ -78,11 +78,11 @@ impl EngineError {
     }
 }
 
-/// What the agent wants to know of `/info`.
+/// The parts of `/info` that the agent uses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EngineInfo {
     pub swarm_active: bool,
-    /// Containers go on while the Engine restarts.
+    /// Containers keep running while the Engine restarts.
     pub live_restore: bool,
     pub storage_driver: String,
     /// Where images and containers are.
@@ -99,11 +99,11 @@ pub struct ContainerEvent {
     pub action: String,
     /// Empty for a plain container.
     pub task_id: String,
-    /// Of a container that died.
+    /// Set only for a `die` event.
     pub exit_code: Option<i64>,
 }
 
-/// Connections are made per call: the Engine may come and go.
+/// A Docker Engine client. Connects for each call, because the Engine may restart.
 #[derive(Clone, Debug)]
 pub struct Engine {
     socket: PathBuf,
@@ -124,12 +124,12 @@ impl Engine {
         &self.socket
     }
 
-    /// The Engine speaks version 1.x of its API, as far as we know how to.
+    /// The negotiated API version (1.x).
     pub fn api_minor(&self) -> usize {
         self.api_minor.load(Ordering::Relaxed)
     }
 
-    /// Who root in a container is on the host, as of the last [`Engine::info`].
+    /// The host ids of a container's root, as of the last [`Engine::info`].
     pub fn remap(&self) -> Remap {
         *self.remap.borrow()
     }
@@ -144,7 +144,7 @@ impl Engine {
             .map_err(|source| failed(operation, object, source))
     }
 
-    /// Agrees on an API version. Call it whenever the Engine may be another than before.
+    /// Negotiates the API version. Call it whenever the Engine may have been replaced.
     ///
     /// # Errors
     /// [`EngineError`]; the version stays as it was.
@@ -207,9 +207,7 @@ impl Engine {
         })
     }
 
-    /// Has the Engine look for volume drivers that announced themselves by a file: it learns of them by using them, and lists all
-    /// volumes by asking each. Network drivers, ours among them, are found as well, so that a file whose driver is gone holds no
-    /// later list up.
+    /// Makes the Engine discover the volume plugins that registered through a file. It loads plugins on first use, and listing volumes uses each one. This also discovers network drivers, including ours, so a stale plugin file does not delay later lists.
     pub async fn find_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -293,13 +291,13 @@ impl Engine {
         within("inspect", id, READ, docker.inspect_container(id, None)).await
     }
 
-    /// The rows of all containers of tasks, also of a swarm that this node has forgotten. Rows have no process id.
+    /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries have no process id.
     pub async fn task_rows(&self) -> Result<Vec<Container>, EngineError> {
         let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
         Ok(rows.into_iter().filter_map(state::listed).collect())
     }
 
-    /// One container, if it is there and belongs to a task.
+    /// Returns the container if it exists and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
         match self.inspect(id).await {
             Ok(answer) => Ok(state::inspected(answer)),
@@ -324,7 +322,7 @@ impl Engine {
         Ok(config.and_then(|config| config.hostname).unwrap_or_default())
     }
 
-    /// Creates a task's container on all its networks. Answers its id.
+    /// Creates a task's container on all its networks. Returns its id.
     ///
     /// # Errors
     /// [`EngineError`]. When a network cannot be joined the container is removed again.
@@ -353,10 +351,10 @@ impl Engine {
         Ok(id)
     }
 
-    /// Connects a container that runs to networks of its task, by Engine id, and disconnects it from all others.
+    /// Connects a running container to the `desired` networks, by Engine id, and disconnects it from all others.
     ///
     /// # Errors
-    /// The first that a network met; the others are tried all the same.
+    /// The first error. The other networks are still tried.
     pub async fn connect(
         &self,
         id: &str,
@@ -395,7 +393,7 @@ impl Engine {
         within("start", id, CHANGE, docker.start_container(id, None)).await
     }
 
-    /// Stop signal, then kill after `grace`. Stopped or gone is success.
+    /// Sends the stop signal, then kills after `grace`. Succeeds if the container is already stopped or gone.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
         let docker = self.client("stop", id)?;
         let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
@@ -411,7 +409,7 @@ impl Engine {
         )
     }
 
-    /// Removes a container with its anonymous volumes, killing it if it runs. Gone is success.
+    /// Removes a container with its anonymous volumes, killing it if it runs. Succeeds if the container is already gone.
     pub async fn remove(&self, id: &str) -> Result<(), EngineError> {
         let docker = self.client("remove", id)?;
         let options = RemoveContainerOptionsBuilder::default()
@@ -421,7 +419,7 @@ impl Engine {
         gone_is_fine(within("remove", id, CHANGE, docker.remove_container(id, Some(options))).await)
     }
 
-    /// Something of the Engine itself changed: its configuration, or a plugin. Ends when the Engine goes.
+    /// Streams changes of the Engine's configuration and plugins. The stream ends when the Engine stops.
     pub fn changes(&self) -> Result<impl Stream<Item = Result<(), EngineError>> + use<>, EngineError> {
         let docker = self.client("follow events of", "the Docker Engine")?;
         let filters = HashMap::from([("type", vec!["daemon", "plugin"])]);
@@ -433,7 +431,7 @@ impl Engine {
         }))
     }
 
-    /// Container events from now on; ends when the Engine goes.
+    /// Streams container events from now on. The stream ends when the Engine stops.
     pub fn events(
         &self,
     ) -> Result<impl Stream<Item = Result<ContainerEvent, EngineError>> + use<>, EngineError> {
@@ -498,7 +496,7 @@ fn failed(operation: &'static str, object: &str, source: BollardError) -> Engine
             status: status_code,
             message: without_passwords(&message),
         },
-        // Told within an answer that had begun well.
+        // An error inside a streamed response whose status was 200.
         BollardError::DockerStreamError { error } => EngineError::Refused {
             operation,
             object,
@@ -513,8 +511,7 @@ fn failed(operation: &'static str, object: &str, source: BollardError) -> Engine
     }
 }
 
-/// `Type/Name` pairs in Swarm's order, the driver of overlay networks among them (moby
-/// daemon/cluster/executor/container/executor.go `Describe`). The Engine knows it by our own name, from its first network on.
+/// Lists the plugins as `Type/Name` in Swarm's order, including the overlay driver (moby daemon/cluster/executor/container/executor.go `Describe`). The Engine lists that driver under Skep's name, and only once it has a network.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),
@@ -532,7 +529,7 @@ fn plugins(info: PluginsInfo) -> Vec<String> {
     all.into_iter().collect()
 }
 
-/// `None` for what is neither an amount nor a name.
+/// Returns `None` for a resource that is neither discrete nor named.
 fn generic_resource(told: GenericResourcesInner) -> Option<GenericResource> {
     match (told.discrete_resource_spec, told.named_resource_spec) {
         (Some(discrete), _) => Some(GenericResource {

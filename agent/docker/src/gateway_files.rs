@@ -1,5 +1,4 @@
-//! Prepares the two folders that the gateway's container mounts. One holds this agent's program, and the other holds the socket
-//! through which the gateway gets its routes.
+//! Prepares the two directories that the gateway's container mounts. One holds this agent's binary, and the other holds the socket through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -9,20 +8,20 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use skep_common::{FileContext, FileError, or_empty};
 
-/// Where the container finds them.
+/// Paths inside the container.
 pub const PROGRAM: &str = "/program/skep";
 pub const SOCKET: &str = "/run/skep-gateway/feed.sock";
 
 const NAME: &str = "skep";
 
-/// Folders of this node's gateway.
+/// Host directories of this node's gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayFiles {
-    /// Of the program. It has another one after an upgrade, and the gateway sees that.
+    /// Holds the binary. An upgrade replaces the binary, and the gateway notices that.
     program: PathBuf,
-    /// Only root gets into it: certificates' keys go through the socket.
+    /// Accessible only to root, because certificate keys pass through the socket.
     private: PathBuf,
-    /// The program is put in place by one task at a time.
+    /// Serializes the installation of the binary.
     turn: Arc<Mutex<()>>,
 }
 
@@ -35,7 +34,7 @@ impl GatewayFiles {
         }
     }
 
-    /// Folder of the socket, as the container sees it.
+    /// The socket's directory, which the container mounts.
     fn shared(&self) -> PathBuf {
         self.private.join("shared")
     }
@@ -44,8 +43,7 @@ impl GatewayFiles {
         self.shared().join("feed.sock")
     }
 
-    /// Makes the folders, and puts this agent's program there in place of an older one. It is a link, or a copy where the
-    /// folder is on another file system.
+    /// Creates the directories and installs this agent's binary, replacing an older one. Uses a hard link, or a copy across file systems.
     pub fn prepare(&self) -> Result<(), FileError> {
         let _turn = self.turn.lock();
         for (folder, mode) in [
@@ -85,7 +83,7 @@ impl GatewayFiles {
     }
 }
 
-/// Size and time tell versions apart where the program is a copy.
+/// Compares inodes, or size and mtime if the binary is a copy.
 fn is_same(own: &Path, there: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let (Ok(own), Ok(there)) = (fs::metadata(own), fs::metadata(there)) else {

@@ -14,10 +14,10 @@ use skep_common::{FileContext, FileError, if_found, or_empty};
 use crate::core::payloads::PayloadFile;
 use crate::core::remap::Remap;
 
-/// Where a file stands on the host, and in the container.
+/// A file's path on the host, and its path in the container.
 pub type Placed = (PathBuf, String);
 
-/// Each task has a directory of its name in both.
+/// The roots of task files on disk and in memory. Each task has a directory in both, named by its id.
 #[derive(Clone, Debug)]
 pub struct TaskFiles {
     disk: PathBuf,
@@ -41,10 +41,10 @@ impl TaskFiles {
         self.disk.join(task_id)
     }
 
-    /// Writes the files into a file system in memory that is the task's own, in place of an earlier one.
+    /// Writes the files to a new tmpfs for the task, replacing an earlier one.
     ///
     /// # Errors
-    /// [`FileError`]; what was written so far is gone with the next call, or with [`TaskFiles::remove`].
+    /// [`FileError`]. The next call, or [`TaskFiles::remove`], removes what was written so far.
     pub fn write(
         &self,
         task_id: &str,
@@ -67,18 +67,18 @@ impl TaskFiles {
         Ok(placed)
     }
 
-    /// Removes the task's secrets and configs. Nothing there is success.
+    /// Removes the task's secrets and configs. Succeeds if there are none.
     pub fn forget(&self, task_id: &str) -> Result<(), FileError> {
         remove(&self.memory.join(task_id))
     }
 
-    /// Removes everything that was made for the task. Nothing there is success.
+    /// Removes all files of the task. Succeeds if there are none.
     pub fn remove(&self, task_id: &str) -> Result<(), FileError> {
         self.forget(task_id)?;
         remove(&self.disk.join(task_id))
     }
 
-    /// Ids of the tasks that something was made for.
+    /// Ids of the tasks that have files.
     pub fn task_ids(&self) -> Result<BTreeSet<String>, FileError> {
         let mut ids = BTreeSet::new();
         for root in [&self.disk, &self.memory] {
@@ -89,7 +89,7 @@ impl TaskFiles {
         Ok(ids)
     }
 
-    /// Removes what was made for any task. Collects errors and goes on.
+    /// Removes the files of all tasks. Continues after errors, and returns them.
     pub fn clear(&self) -> Vec<FileError> {
         match self.task_ids() {
             Ok(ids) => ids.iter().filter_map(|id| self.remove(id).err()).collect(),
@@ -98,8 +98,7 @@ impl TaskFiles {
     }
 }
 
-/// Only root looks inside; containers see single files. Memory that may be swapped out would end on a disk, which Linux
-/// 6.4 and later can forbid. Programs may be among the files: configs are used for scripts.
+/// Mounts a tmpfs that only root can enter; containers see single files. Uses `noswap` where available (Linux 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because configs are used for scripts.
 fn mount_memory(directory: &Path) -> std::io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
     let with = |options: &str| mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some(options));

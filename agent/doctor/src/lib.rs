@@ -27,7 +27,7 @@ pub mod io;
 pub use self::core::known::{Known, Member};
 use self::core::{engine, firewall, host, report};
 
-/// Who waits longer is told what for.
+/// A check that takes longer than this prints a progress message.
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, clap::Args)]
@@ -35,7 +35,7 @@ pub struct Options {
     /// Check a host before Skep is installed or joins a swarm
     #[arg(long)]
     pub pre: bool,
-    /// Leave out what a check finds, by its name; may be repeated
+    /// Ignore the findings of the check with this name; may be repeated
     #[arg(long, value_name = "NAME")]
     pub ignore: Vec<String>,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -46,10 +46,10 @@ pub struct Options {
     pub docker_socket: Option<PathBuf>,
 }
 
-/// Prints what is wrong. As with `linkerd check`, warnings alone are no failure of the command.
+/// Prints the findings. As with `linkerd check`, warnings alone do not fail the command.
 ///
 /// # Errors
-/// When it found an error, or could not look.
+/// A finding is an error, or the checks could not run.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
@@ -107,7 +107,7 @@ async fn examine(options: &Options) -> anyhow::Result<Vec<Finding>> {
     Ok(found)
 }
 
-/// Before Skep is installed, nobody expects the agent to run.
+/// Fetches the agent's report. Skips that before installation, when no agent is expected to run.
 async fn known(is_before: bool) -> anyhow::Result<(Known, Vec<Finding>)> {
     if is_before {
         return Ok((Known::default(), Vec::new()));
@@ -158,7 +158,7 @@ async fn rules(known: &Known, info: Option<&EngineInfo>) -> anyhow::Result<firew
 async fn uplink(known: &Known) -> anyhow::Result<String> {
     let address = match &known.member {
         Some(member) => member.address,
-        // An address of documentation: nothing is sent.
+        // A documentation address (TEST-NET-1), only for the route lookup. Nothing is sent.
         None => match system::address_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
             Ok(address) => address,
             Err(_) => return Ok(String::new()),
@@ -171,7 +171,7 @@ async fn uplink(known: &Known) -> anyhow::Result<String> {
         .unwrap_or_default())
 }
 
-/// A host that is in no swarm may become a manager.
+/// The ports that must be open. A host that is in no swarm may become a manager.
 fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
     // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.
@@ -188,7 +188,7 @@ fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
     ports
 }
 
-/// Says on standard error what takes long.
+/// Runs `work`, and prints a progress message to stderr if it is slow.
 async fn told<T>(what: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     match timeout(SILENCE, &mut work).await {

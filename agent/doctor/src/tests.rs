@@ -11,7 +11,7 @@ fn explained(page: &str) -> BTreeSet<String> {
     rows.map(|(name, _)| name.to_string()).collect()
 }
 
-/// Names in the source: what stands first in `Finding::error(...)`, `Finding::warning(...)` or a row of `Part::advice`, or behind `id:`.
+/// Returns the finding names in `source`: the first argument of `Finding::error(...)` or `Finding::warning(...)`, the first column of a row of `Part::advice`, or the value after `id:`.
 fn names(source: &str) -> BTreeSet<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let is_name = |text: &&str| {
@@ -23,7 +23,7 @@ fn names(source: &str) -> BTreeSet<String> {
     let starts = ["error(", "warning(", "id:", "=> Some(("].into_iter();
     let found = starts.flat_map(|start| source.split(start).skip(1));
     let quoted = found.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
-    // Those of `network/core/reach/words.rs`.
+    // The findings in `network/core/reach/words.rs`.
     let between_hosts = source
         .split('"')
         .filter(|word| word.starts_with("peer-") && word.len() > "peer-".len());
@@ -56,7 +56,7 @@ fn the_page_explains_every_finding() {
         all_names(&member.unwrap().path().join("src"), &mut found);
     }
     for rules in [
-        "control/orchestrator/src/faults.rs",
+        "control/orchestrator/src/health.rs",
         "control/orchestrator/src/faults/replication.rs",
         "control/orchestrator/src/faults/volumes.rs",
     ] {

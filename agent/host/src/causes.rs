@@ -17,8 +17,7 @@ fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.is::<Box<instant_acme::Error>>()
 }
 
-/// Hides passwords in an error message. Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in
-/// many places, the live page among them.
+/// Redacts passwords in an error message. Older Engines echo the options of a volume that they cannot mount, and a task's error is shown in many places, including the dashboard.
 pub fn without_passwords(message: &str) -> String {
     let Some((before, options)) = message.split_once(", data: ") else {
         return message.to_string();

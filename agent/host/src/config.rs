@@ -16,10 +16,10 @@ use crate::options::Options;
 use crate::setting::{Setting, Source};
 
 const PATH: &str = "/etc/skep/skep.toml";
-/// The commands that run for long, and what removes all that the first of them made.
+/// The commands that use the configuration file: the long-running ones, and `uninstall`, which removes what the agent created.
 const CONFIGURED: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
 
-/// The settings in the configuration file. They are valid.
+/// The validated settings of the configuration file.
 #[derive(Debug, Default)]
 pub struct File {
     entries: Vec<Entry>,
@@ -33,7 +33,7 @@ struct Entry {
     place: String,
 }
 
-/// Where the file is, or would be.
+/// The configuration file's path, whether or not the file exists.
 pub fn path() -> PathBuf {
     std::env::var_os("SKEP_CONFIG").map_or(PathBuf::from(PATH), PathBuf::from)
 }
@@ -42,7 +42,7 @@ impl File {
     /// A host without the file uses the defaults.
     ///
     /// # Errors
-    /// When the file cannot be read, or something in it is wrong. Names every mistake with its line.
+    /// The file cannot be read, or is invalid. The error lists every mistake with its line.
     pub fn read() -> anyhow::Result<File> {
         let named = std::env::var_os("SKEP_CONFIG").map(PathBuf::from);
         let path = named.as_deref().unwrap_or(Path::new(PATH));
@@ -83,10 +83,10 @@ impl File {
         self.entries.iter().find(|entry| Some(entry.key.as_str()) == key)
     }
 
-    /// The command line with the values of this file as defaults.
+    /// Makes this file's values the defaults of `command`.
     pub fn defaults_of(&self, command: Command) -> Command {
         let default = |argument: Arg| match self.find(argument.get_long()) {
-            // The command line lives as long as the process.
+            // Leaking is harmless, because the parser lives as long as the process.
             Some(entry) => argument.default_value(&*entry.value.clone().leak()),
             None => argument,
         };
@@ -99,8 +99,7 @@ impl File {
         })
     }
 
-    /// Every setting of an agent that was started with these arguments. Options that help does not show are there only if
-    /// somebody set them.
+    /// All settings of an agent that was started with these arguments. Hidden options are included only if they were set.
     pub fn settings(&self, agent: &ArgMatches) -> Vec<Setting> {
         let command = agent_command();
         let shown = |argument: &&Arg| {
@@ -138,18 +137,18 @@ impl File {
         })
     }
 
-    /// Where the agent listens, if this file says so.
+    /// The agent's socket, if this file sets it.
     pub fn socket(&self) -> Option<PathBuf> {
         self.find(Some("socket")).map(|entry| PathBuf::from(&entry.value))
     }
 
-    /// Where the agent keeps its state, if this file says so.
+    /// The agent's state directory, if this file sets it.
     pub fn state_dir(&self) -> Option<PathBuf> {
         self.find(Some("state-dir"))
             .map(|entry| PathBuf::from(&entry.value))
     }
 
-    /// What an agent would use that is started without options and variables.
+    /// The settings of an agent that is started without options and environment variables.
     ///
     /// # Errors
     /// Never: the file was checked when it was read.
@@ -173,7 +172,7 @@ fn without_environment(command: Command) -> Command {
     command.mut_args(|argument| argument.env(None::<&str>))
 }
 
-/// The value as text, if the agent has an option of that name and takes it.
+/// Returns the value as text, if the agent has an option of that name and accepts the value.
 fn value_of(key: &str, value: &DeValue) -> Result<String, String> {
     let value = match value {
         DeValue::String(text) => text.to_string(),

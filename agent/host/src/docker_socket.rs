@@ -7,11 +7,11 @@ use skep_orchestrator::sockets::Sockets;
 
 /// Where `docker` looks for the Engine.
 pub const PLAIN: &str = "/var/run/docker.sock";
-/// The same, also without the link `/var/run`.
+/// The default socket's paths, with and without the `/var/run` symlink.
 pub const PLAINS: [&str; 2] = [PLAIN, "/run/docker.sock"];
-/// Where the Engine listens while Skep has that socket.
+/// Where the Engine listens while Skep owns the default socket.
 pub const MOVED: &str = "/run/docker-engine/docker.sock";
-/// Moves the Engine's socket. It is there as long as Skep has the other one.
+/// The systemd drop-in that moves the Engine's socket. It exists as long as Skep owns the default socket.
 pub const DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.conf";
 
 /// Whether plain `docker` commands reach Skep.
@@ -19,8 +19,7 @@ pub fn is_taken() -> bool {
     Path::new(DROP_IN).exists()
 }
 
-/// The Docker Engine's socket on this host. `asked`: the path that the agent was started with. If Skep has that socket, the agent
-/// would call itself there.
+/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with. It is overridden if Skep owns that socket, because the agent would call itself.
 pub fn of_engine(asked: Option<&Path>) -> PathBuf {
     let is_plain = asked.is_none_or(|path| PLAINS.iter().any(|plain| path == Path::new(plain)));
     match asked {
@@ -30,7 +29,7 @@ pub fn of_engine(asked: Option<&Path>) -> PathBuf {
     }
 }
 
-/// What containers get that mount Docker's socket. The relay's socket outlives restarts of the agent, whose own does not.
+/// The sockets for containers that mount Docker's socket. Prefers the relay's socket, which survives restarts of the agent; the agent's own does not.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     let skep = if engine == Path::new(MOVED) {
         Path::new(PLAIN)
@@ -44,7 +43,7 @@ pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     }
 }
 
-/// Why Skep does not work beside an Engine that is in Swarm mode.
+/// The error message for an Engine that is in Swarm mode.
 pub fn in_swarm_mode(socket: &Path) -> String {
     format!(
         "the Docker Engine at {} is in Swarm mode, which Skep replaces. `skep migrate plan` shows how to move it. Do not \

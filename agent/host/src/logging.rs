@@ -13,7 +13,7 @@ static FILTER: OnceLock<String> = OnceLock::new();
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Log {
-    /// What is logged: error, warn, info, debug or trace. Parts of the program can have a level of their own
+    /// Log level: error, warn, info, debug or trace. Parts of the program can have their own level
     #[arg(
         long = "log",
         value_name = "LEVEL[,PART=LEVEL...]",
@@ -24,7 +24,7 @@ pub struct Log {
     pub filter: String,
 }
 
-/// Refuses a misspelled level. `EnvFilter` would take that word for the name of a part, and log nothing.
+/// Rejects a misspelled level. `EnvFilter` would take it for a target name, and log nothing.
 fn log_filter(text: &str) -> Result<String, String> {
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
     match text
@@ -54,7 +54,7 @@ pub fn begin(log: &Log) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name and value of the environment variable that stands for the option `--log`; nothing if this process does not log.
+/// Name and value of the environment variable for the option `--log`. Returns `None` if logging is not initialized.
 pub fn variable() -> Option<(&'static str, &'static str)> {
     FILTER.get().map(|filter| (VARIABLE, filter.as_str()))
 }

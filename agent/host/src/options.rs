@@ -13,10 +13,10 @@ pub const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Directory of everything this node must remember
+    /// Directory for this node's persistent state
     #[arg(long, env = "SKEP_STATE_DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
-    /// Directory of what must not outlive a reboot: secrets and configs of running tasks, in memory
+    /// In-memory directory for data that must not outlive a reboot: secrets and configs of running tasks
     #[arg(long, env = "SKEP_RUN_DIR", default_value = "/run/skep")]
     pub run_dir: PathBuf,
     /// Socket of Skep's own Docker API
@@ -31,32 +31,32 @@ pub struct Options {
     /// Directory for pinned programs and maps; its file system becomes a bpffs
     #[arg(long, env = "SKEP_PIN_DIR", default_value = "/sys/fs/bpf/skep")]
     pub pin_dir: PathBuf,
-    /// How programs get onto interfaces
+    /// How eBPF programs are attached to interfaces
     #[arg(long, env = "SKEP_ATTACH", value_enum, default_value_t = Attach::Auto)]
     pub attach: Attach,
     /// Program that moves ingress addresses through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
-    /// The newest feature level that this agent claims to support. Only for tests: a later release gives the next level other rules
+    /// The newest feature level that this agent claims to support. Only for tests: a later release defines the next level differently
     #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = level::NEWEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(level::TEST_ONLY)))]
     pub newest_level: u32,
     #[command(flatten)]
     pub log: Log,
-    /// All of these with where they come from, for `skep config`
+    /// All options with their origin, for `skep config`
     #[arg(skip)]
     pub settings: Vec<Setting>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Attach {
-    /// By tcx links where the kernel has them (6.6 and later), else by clsact filters
+    /// Use tcx links if the kernel has them (6.6 and later), otherwise clsact filters
     Auto,
-    /// By clsact filters on any kernel
+    /// Use clsact filters on any kernel
     Clsact,
 }
 
 impl Attach {
-    /// How programs get onto this host's interfaces.
+    /// How eBPF programs are attached to this host's interfaces.
     pub fn hook(self) -> Hook {
         match self {
             Attach::Auto => skep_ebpf_loader::kernel_hook(),

@@ -28,7 +28,7 @@ pub fn line(text: Arguments<'_>) {
     print(&harmless(&text.to_string()));
 }
 
-/// Prints the text in place of what the terminal shows.
+/// Clears the terminal and prints the text.
 pub fn screen(text: &str) {
     print(&format!("{CLEAR}{}", harmless(text)));
 }
@@ -38,16 +38,16 @@ pub fn error(text: Arguments<'_>) {
     std::eprintln!("{}", harmless(&text.to_string()));
 }
 
-/// Where nobody reads any more, the command ends: it has done what it was to do.
+/// Exits successfully if the reader has closed the pipe.
 fn print(text: &str) {
     match writeln!(stdout(), "{text}") {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        Err(error) => say_error!("skep: print the answer: {error}"),
+        Err(error) => say_error!("skep: cannot write the output: {error}"),
         Ok(()) => {}
     }
 }
 
-/// Standard error for logs. Each write must be whole characters.
+/// Writes logs to standard error. Each write must consist of complete UTF-8 characters.
 pub struct Journal;
 
 impl Write for Journal {
@@ -61,7 +61,7 @@ impl Write for Journal {
     }
 }
 
-/// Spells out control characters, and characters that reverse the direction of text. The spelling is JSON's, so JSON keeps its value.
+/// Escapes control characters, and characters that reverse the direction of text. The escapes are JSON's, so JSON keeps its value.
 fn harmless(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {

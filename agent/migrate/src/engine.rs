@@ -1,6 +1,4 @@
-//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommand `plan`, and `migrate/rescue.rs` a rescue. For one host,
-//! `migrate/in_place.rs` implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`.
-//! `migrate/hosts.rs` does all that for several hosts. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `migrate/rescue.rs` implements `rescue`. For a single host, `migrate/in_place.rs` implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`. `migrate/hosts.rs` does the same for several hosts. The crate `skep-migrate` reads and translates the old swarm.
 
 mod back;
 mod drain;
@@ -33,7 +31,7 @@ use crate::core::translate::node_named;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MigrateCommand {
-    /// Show what would move, and what would differ. Changes nothing, and needs no agent
+    /// Show what would be migrated, and what would differ. Changes nothing, and needs no agent
     Plan {
         /// A manager's /var/lib/docker/swarm, or a copy of it [default: that of this host]
         #[arg(value_name = "DIR")]
@@ -43,9 +41,9 @@ pub enum MigrateCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Move this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
+    /// Migrate this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
     Run {
-        /// Move this host next, and stop then [default: move all hosts]
+        /// Migrate this host next, then stop [default: migrate all hosts]
         host: Option<String>,
         #[command(flatten)]
         reach: Reach,
@@ -56,7 +54,7 @@ pub enum MigrateCommand {
         #[command(flatten)]
         addresses: Addresses,
     },
-    /// Show how far a move is, and what runs where
+    /// Show the progress of a migration, and what runs where
     Status {
         /// Read the unlock key of the old swarm from this file, instead of from standard input
         #[arg(long, value_name = "FILE")]
@@ -64,10 +62,10 @@ pub enum MigrateCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Carry out the orders of `skep migrate` on another host
+    /// Serve the requests of a `skep migrate` that runs on another host
     #[command(hide = true)]
     Serve,
-    /// Go back to Docker Swarm, with what was changed since `skep migrate run`
+    /// Go back to Docker Swarm, keeping the changes made since `skep migrate run`
     Undo {
         #[command(flatten)]
         options: undo::Options,
@@ -165,7 +163,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Only the host that has the record of a move can tell what is safe to do.
+/// Fails if another host coordinates a migration. Only the host with the migration's record knows what is safe to do.
 async fn refuse_other_hosts_move() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() || Record::path(&docker_folder().await).exists() {
         return Ok(());

@@ -1,8 +1,6 @@
-//! Passes connections on to other hosts while a swarm moves from Docker Swarm to Skep, so that every host answers every port.
+//! Forwards connections to other hosts while a swarm migrates from Docker Swarm to Skep, so that every host serves every port.
 //!
-//! `skep migrate` calls [`set`] and [`clear`] on each host. They ask the agent's task in [`server`], which also runs beside an Engine
-//! in Swarm mode. [`kernel`] applies the rules of `network/core/passing/`, and `test` finds dead hosts. [`wrong_side`] finds
-//! services that were deployed in Docker Swarm after they had moved.
+//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in [`server`], which also runs next to an Engine in Swarm mode. [`forwarder`] applies the rules of `network/core/passing/`, and `test` finds dead hosts. [`redeploy_check`] finds services that were deployed in Docker Swarm again after their migration.
 
 pub mod kernel;
 pub mod server;
@@ -25,19 +23,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::server::Reply;
 
-/// How long an agent may be away, for example while it changes its mode.
+/// How long to wait for the agent, which may be down while it changes its mode.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The socket of [`server`], which lies beside the agent's API socket.
+/// The path of the socket of [`server`], next to the agent's API socket.
 pub fn socket(api_socket: &Path) -> PathBuf {
     api_socket.with_file_name("passing.sock")
 }
 
-/// Makes this host, whose address in the table is `own`, follow `table` from now on, also after a reboot. Returns warnings for the user.
+/// Applies `table` on this host, also after a reboot. `own` is this host's address in the table. Returns warnings for the user.
 ///
 /// # Errors
-/// When the table is invalid, the agent does not answer, or the rules cannot be applied.
+/// When the table is invalid, the agent does not respond, or the rules cannot be applied.
 pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
     let table = table.clone();
     let (host, end) = (HostTable { own, table }, Instant::now() + PATIENCE);
@@ -52,7 +50,7 @@ pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> 
     }
 }
 
-/// Ends the passing of ports on this host, with or without an agent. Connections that were passed on through this host end.
+/// Stops port forwarding on this host, with or without an agent. Connections that were forwarded through this host end.
 ///
 /// # Errors
 /// When the rules or the stored table cannot be removed.
@@ -67,10 +65,10 @@ pub async fn clear() -> anyhow::Result<()> {
     }
 }
 
-/// Tells the user about a move of several hosts that this host takes part in.
+/// Returns a notice for the user if this host takes part in a multi-host migration.
 ///
 /// # Errors
-/// When the stored table cannot be read, for example by another user than root.
+/// When the stored table cannot be read, for example by a user other than root.
 pub fn under_way() -> anyhow::Result<Option<String>> {
     let host = PassingFile::new(&state_dir()?).load()?;
     Ok(host.map(|host| {
@@ -89,7 +87,7 @@ pub fn state_dir() -> anyhow::Result<PathBuf> {
         .unwrap_or_else(|| DEFAULT_STATE_DIR.into()))
 }
 
-/// The outer error means that no agent has answered.
+/// Sends a table to the agent; `None` removes it. The outer error means that no agent has responded.
 async fn ask(host: Option<&HostTable>) -> anyhow::Result<Reply> {
     let path = socket(&File::read()?.socket().unwrap_or_else(|| DEFAULT_SOCKET.into()));
     let call = async {

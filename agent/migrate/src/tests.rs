@@ -32,7 +32,7 @@ impl Recording {
         )
     }
 
-    /// The recordings that have the answers of Docker's API beside them.
+    /// Returns the recordings that include the responses of Docker's API.
     fn all() -> impl Iterator<Item = Recording> {
         let of = |engine| ["one", "two-locked", "three"].map(|name| Recording::of(engine, name));
         ENGINES.into_iter().flat_map(of)

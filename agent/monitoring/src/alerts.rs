@@ -1,5 +1,4 @@
-//! Sends alerts about faults in the swarm to the user's server (`skep alert set`). `swarm/src/core/faults.rs` defines the faults,
-//! `alerts/core/memory.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
+//! Sends alerts about health issues in the swarm to the user's webhook (`skep alert set`). `swarm/src/core/faults.rs` defines the issues, `alerts/core/memory.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
 //!
 //! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the next leader does not
 //! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
@@ -33,17 +32,17 @@ use crate::measure::disks;
 pub mod core;
 mod io;
 
-/// From one look to the next: this part of the waiting time, within these limits.
+/// The poll interval is the alert delay divided by this, clamped to the limits below.
 const LOOKS: u32 = 24;
 const SHORTEST: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(5);
-/// From one look at all nodes' disks to the next: this part of the waiting time, within the longest.
+/// The interval for polling all nodes' disks is the alert delay divided by this, up to the limit below.
 const DISK_LOOKS: u32 = 2;
 const LONGEST_OF_DISKS: Duration = Duration::from_secs(60);
-/// Nodes asked at a time.
+/// Max nodes queried concurrently.
 const AT_ONCE: usize = 16;
 
-/// Works whenever this node's manager leads. Runs for ever.
+/// Sends alerts whenever this node is the leader. Never returns.
 pub async fn run(host_context: HostContext, node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>) {
     leading(&node_id, manager, |manager| {
         work(&host_context, &node_id, manager)
@@ -51,7 +50,7 @@ pub async fn run(host_context: HostContext, node_id: String, manager: watch::Rec
     .await;
 }
 
-/// Ends with the manager. While alerts are off, it only waits for a change of that.
+/// Runs until the manager stops. While alerts are off, it only waits for them to be turned on.
 async fn work(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) {
     let mut states = manager.state();
     loop {
@@ -80,7 +79,7 @@ struct Watch<'a> {
     host_context: &'a HostContext,
     node_id: &'a str,
     manager: &'a Manager,
-    /// Id of the secret.
+    /// Id of the secret that holds the webhook.
     secret: String,
     memory: Memory,
     cache: faults::Cache,
@@ -90,7 +89,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Until the webhook is another one.
+    /// Runs until the webhook is replaced or removed.
     async fn run(mut self) {
         loop {
             let state = self.manager.state().borrow().clone();
@@ -118,7 +117,7 @@ impl Watch<'_> {
                 Ok(_) => self.memory.sent(due, now),
                 Err(error) => {
                     let error = chain(&error);
-                    tracing::warn!(error, "an alert was not taken");
+                    tracing::warn!(error, "cannot deliver an alert");
                     self.memory.failed(&error, now);
                 }
             }
@@ -127,13 +126,13 @@ impl Watch<'_> {
         if kept != stored.memory
             && let Err(error) = note(self.manager, stored, &kept).await
         {
-            // The next look does it.
-            tracing::debug!(error = %chain(&error), "what was sent as alerts is not stored yet");
+            // The next poll retries.
+            tracing::debug!(error = %chain(&error), "cannot store the alert state yet");
         }
     }
 }
 
-/// How long something must be wrong.
+/// How long an issue must last before an alert is sent.
 fn waiting(stored: &Stored) -> Duration {
     Duration::from_secs(stored.webhook.after.unsigned_abs())
 }
@@ -165,7 +164,7 @@ async fn all_disks(
 
 async fn note(manager: &Manager, stored: &Stored, memory: &Memory) -> Result<(), ControlError> {
     let mut spec = stored.secret.spec.clone();
-    // It cannot change, and need not be in the log once more.
+    // The secret's data is immutable, so it need not be written to the log again.
     spec.data = Bytes::new();
     spec.labels.insert(SENT.to_string(), json!(memory).to_string());
     let change = UpdatePayload {
@@ -188,10 +187,10 @@ pub async fn list(manager: &Manager, now: i64) -> Result<Shown, ControlError> {
     Ok(shown(&state, worth_an_alert(&state, &facts)))
 }
 
-/// Sends a message from this node, and answers what the server said.
+/// Sends a test message from this node, and returns the server's response.
 ///
 /// # Errors
-/// If alerts are off, or the server did not take it.
+/// Alerts are off, or the server did not accept the message.
 pub async fn send_test(manager: &Manager, node_id: &str) -> Result<AlertTest, ApiError> {
     let refused = |status, message| ApiError { status, message };
     let state = manager.state().borrow().clone();

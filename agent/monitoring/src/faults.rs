@@ -1,4 +1,4 @@
-//! Collects the facts for the rules of `swarm/src/core/faults.rs`, and lists the faults that this node knows of.
+//! Collects the facts for the health rules of `swarm/src/core/faults.rs`, and lists the health issues that this node knows of.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::alerts::core::shown::recorded;
 
-/// A list names this many nodes that are down, and only counts the rest.
+/// Max number of down nodes that are listed by name. The rest are only counted.
 const NAMED: usize = 5;
 
-/// What [`facts`] has parsed before, and need not parse again.
+/// Parse results that [`facts`] reuses between calls.
 #[derive(Default)]
 pub struct Cache {
     certificates: Known,
@@ -27,7 +27,7 @@ pub struct Cache {
 /// The facts that every manager has. No disks are measured. `now`: Unix seconds.
 pub fn facts(manager: &Manager, state: &ClusterState, cache: &mut Cache, now: i64) -> Facts {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
-    // Without a gateway no certificate is in use, so none can be a fault.
+    // Without a gateway no certificate is in use, so none can cause a health issue.
     let stock = gateway(state).map_or_else(Stock::default, |_| stock(state, &mut cache.certificates));
     cache.routes = gateway(state).and_then(|_| table(state, cache.routes.as_ref()));
     Facts {
@@ -60,12 +60,12 @@ fn certificates(stock: &Stock) -> BTreeMap<String, Certificate> {
     newest.collect()
 }
 
-/// The faults that every manager knows of: what the rules find, and what the leader has recorded.
+/// The health issues that every manager knows of: those that the rules find, and those that the leader has recorded.
 pub fn all(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
     [find(state, facts), recorded(state)].concat()
 }
 
-/// The faults as the node `own_id` lists them. Its own problems and disks are left out, because the node has newer details on them.
+/// Converts the health issues to findings for node `own_id`. Omits its own problems and disks, because the node has newer details on them.
 pub fn listed(mut faults: Vec<Fault>, own_id: &str) -> Vec<Finding> {
     faults.retain(|fault| !fault.is("node", own_id) && !fault.is("disk-full", own_id));
     let findings = faults.into_iter().map(|fault| fault.finding);

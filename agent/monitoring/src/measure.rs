@@ -15,11 +15,11 @@ use crate::context::{HostContext, NodeContext};
 pub mod core;
 pub mod io;
 
-/// How often Docker is asked where its files are, and how long the answer may take.
+/// How long Docker's data root is cached, and the timeout for querying it.
 const ASKED: Duration = Duration::from_secs(60);
 const ANSWER: Duration = Duration::from_millis(500);
 
-/// What cannot be measured is absent.
+/// Measures the node and its tasks. Omits values that cannot be measured.
 pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) -> Measure {
     let folders = folders(host_context).await;
     let address = context.map(|context| context.address.clone()).unwrap_or_default();
@@ -36,20 +36,20 @@ pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) 
     }
 }
 
-/// Only the disks of this node.
+/// Measures only the disks of this node.
 pub async fn disks(host_context: &HostContext) -> BTreeMap<String, DiskMeasure> {
     let folders = folders(host_context).await;
     blocking(move || io::rooms(&folders)).await
 }
 
-/// Those that the agent or Docker needs.
+/// The agent's state directory and Docker's data root.
 async fn folders(host_context: &HostContext) -> Vec<PathBuf> {
     let mut folders = vec![host_context.state_dir.clone()];
     folders.extend(data_root(host_context).await);
     folders
 }
 
-/// While Docker does not answer, it is what it said last: a node must tell how it is when that matters most.
+/// Returns the cached value if Docker does not respond, because measurements matter most when the node is in trouble.
 async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
     let mut known = host_context.data_root.lock().await;
     if known.as_ref().is_none_or(|(at, _)| at.elapsed() >= ASKED) {

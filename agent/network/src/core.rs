@@ -4,32 +4,32 @@
 //! All functions are pure: they use no clock, socket or file.
 //!
 //! In reading order:
-//! - [`wire`]: the requests and answers between Docker and a network driver.
+//! - [`wire`]: the requests and responses between Docker and a network driver.
 //! - [`records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
 //! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
 //! - [`host_ports`]: the ports that single containers publish.
 //! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
 //! - [`probe_keys`]: the keys that sign probes.
-//! - [`fixed`]: addresses and numbers that are equal on all nodes.
+//! - [`constants`]: addresses and numbers that are equal on all nodes.
 //! - [`links`]: describes the node's interfaces, and computes the MTU.
 //! - [`uplinks`]: finds the interfaces and addresses that serve clients.
-//! - [`paths`]: chooses between the public and the local address of a node behind NAT.
-//! - [`problems`]: faults of the node's network, and their remedies.
-//! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
-//! - [`source_ports`]: keeps outgoing connections away from published ports.
-//! - [`crowding`]: decides when the flow table is nearly full.
-//! - [`tunnel`]: the peers and keys of encrypted networks, and the replacement of keys.
-//! - [`reach`]: finds broken paths to other nodes.
+//! - [`peer_addresses`]: chooses between the public and the local address of a node behind NAT.
+//! - [`problems`]: problems of the node's network, and their remedies.
+//! - [`allow_lists`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
+//! - [`source_ports`]: keeps outgoing connections from using published ports.
+//! - [`flow_pressure`]: decides when the flow table is nearly full.
+//! - [`tunnel`]: the peers and keys of encrypted networks, and key rotation.
+//! - [`connectivity`]: finds broken paths to other nodes.
 //! - [`routers`]: the containers that route for other networks.
-//! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
-//! - [`talk`]: adds names to the connections that `skep flows` shows.
+//! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
+//! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
 //! - [`firewall`]: the text of the node's nftables table.
-//! - [`passing`]: the rules that pass published ports on to other hosts during a move from Docker Swarm.
-//! - [`losses`]: detects that another program removed the node's table, or rules that let Skep's packets pass.
+//! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from Docker Swarm.
+//! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's packets.
 //! - [`sandbox`]: the nftables rules in a container's own namespace.
-//! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
-//! - [`refusal`]: shortens the errors of `nft` and `iptables` to one line.
+//! - [`sample_rules`]: scripts with every kind of rule, to check that `nft` accepts them.
+//! - [`tool_errors`]: shortens the errors of `nft` and `iptables` to one line.
 
 pub mod bridges;
 pub mod clients;

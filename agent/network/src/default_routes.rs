@@ -40,7 +40,7 @@ pub async fn resume(locals: Locals) {
 
 async fn try_add(local: &Local) -> bool {
     replace_placeholder(local).await.unwrap_or_else(|error| {
-        tracing::warn!(error = %chain(&error), address = %local.address, "add a task's IPv6 default route");
+        tracing::warn!(error = %chain(&error), address = %local.address, "cannot add a task's IPv6 default route");
         false
     })
 }

@@ -67,7 +67,7 @@ pub enum DriverError {
 #[derive(Debug, Clone)]
 pub struct Plane {
     pub desired: watch::Receiver<Feed>,
-    /// Asks the keeper task to apply the current state. The keeper answers once that state is in the kernel.
+    /// Asks the network reconciler to apply the current state. It responds once that state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
@@ -75,7 +75,7 @@ pub struct Plane {
     pub resolvers: watch::Receiver<resolvers::Statuses>,
 }
 
-/// A request to apply the current state. If that fails, the answer is an error text for the user.
+/// A request to apply the current state. If that fails, the response is an error message for the user.
 pub type ApplyRequest = oneshot::Sender<Result<(), String>>;
 
 /// The Docker network driver behind `skep.sock`. All clones share one state, which lives as long as the process.
@@ -117,7 +117,7 @@ impl State {
         self.previous_ports
             .retain(|sandbox, _| self.records.is_joined(sandbox));
         if let Err(error) = self.save() {
-            tracing::warn!(error = %chain(&error), "forget what has gone");
+            tracing::warn!(error = %chain(&error), "cannot save the driver's records after a removal");
         }
     }
 }
@@ -180,7 +180,7 @@ impl Driver {
         self.shared.twins.subscribe()
     }
 
-    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another process has.
+    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another process has bound.
     pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
         let state = &mut *self.shared.state.lock().await;
         state.ports.restore(&state.records.endpoints, snapshot)
@@ -237,8 +237,7 @@ impl Driver {
         self.shared.plane.send_replace(plane);
     }
 
-    /// Sets the reason why the data plane cannot start for now. If a call needs the missing data plane, it then fails at once with
-    /// that reason. A waiting call would block Docker, because Docker answers no client before it has tried to start its containers.
+    /// Sets the reason why the data plane cannot start for now. A call that needs the data plane then fails at once with that reason. Waiting would block Docker, which serves no client until it has tried to start its containers.
     pub fn set_obstacle(&self, obstacle: Option<String>) {
         self.shared.obstacle.send_replace(obstacle);
     }
@@ -280,7 +279,7 @@ impl Driver {
         Ok(result?)
     }
 
-    /// Answers one call of dockerd.
+    /// Handles one call from dockerd.
     ///
     /// # Errors
     /// When the call fails. Dockerd shows the error to its user.
@@ -305,7 +304,7 @@ impl Driver {
             }
             "NetworkDriver.ProgramExternalConnectivity" => self.program_ports(&read(operation, body)?).await,
             "NetworkDriver.RevokeExternalConnectivity" => self.revoke_ports(&read(operation, body)?).await,
-            // These calls matter only to drivers of global scope, so they get an empty answer.
+            // These calls matter only to drivers of global scope, so they get an empty response.
             "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete"
             | "NetworkDriver.AllocateNetwork"
@@ -597,7 +596,7 @@ fn read<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverEr
     })
 }
 
-/// Converts an answer to JSON. This always succeeds, because our answers have only string keys.
+/// Converts a response to JSON. This always succeeds, because the responses have only string keys.
 fn to_value(answer: &impl Serialize) -> Value {
     serde_json::to_value(answer).unwrap_or_else(|error| json!({ "Err": error.to_string() }))
 }

@@ -1,9 +1,7 @@
 //! Manages ingress addresses on this node. An ingress address moves to another node when the node that holds it dies.
 //! `probe/src/core/lease.rs` decides which node holds an address, and `ingress/core/home.rs` chooses the interface.
 //!
-//! A takeover has two parts. First, [`io::sink`] updates the kernel's map of holders and sends ARP, on the thread of [`skep_failover`].
-//! Then [`io::caretaker`] adds the address to the interface and writes the log. The caretaker is a separate task, and
-//! reads the holders from a watch channel. In clouds, [`io::provider`] also moves the address through the provider's API.
+//! A takeover has two parts. First, [`io::sink`] updates the kernel's map of active nodes and sends ARP, on the thread of [`skep_probe`]. Then [`io::caretaker`] adds the address to the interface and logs it. That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds, [`io::provider`] also moves the address through the provider's API.
 //!
 //! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended tasks;
 //! - [`io`]: raw sockets, rtnetlink, the hook, the sink of the probes.
@@ -17,10 +15,10 @@ use nix::sys::socket::LinkAddr;
 
 use crate::core::floating_ips::Homes;
 
-/// Where this node would carry each address.
+/// The interface on which this node would hold each floating IP.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LocalIngress {
     pub homes: Homes,
-    /// By index of the interface: where raw packets are sent to.
+    /// Link-layer addresses for sending raw packets, by interface index.
     pub devices: BTreeMap<u32, LinkAddr>,
 }

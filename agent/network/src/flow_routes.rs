@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::core::problems::Problem;
 
-/// The min pause between two rounds. Task lists change in bursts.
+/// The minimum pause between two rounds, because task lists change in bursts.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// The pause is at least this many times as long as the round, because a round reads all flows.
 const PAUSE_FACTOR: u32 = 4;

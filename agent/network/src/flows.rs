@@ -1,7 +1,6 @@
-//! Removes finished and idle connections from the flow tables, makes room in a full table, and reads the numbers for `skep net flows`.
-//! The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
+//! Removes finished and idle connections from the flow tables, evicts entries from a full table, and reads the statistics for `skep net flows`. The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
 //!
-//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the busy keeper task.
+//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the busy network reconciler.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,10 +18,10 @@ use crate::core::problems::Problem;
 
 /// How often finished flows are removed from the table.
 const PERIOD: Duration = Duration::from_secs(10);
-/// How often the collector checks whether the table is full and needs room.
+/// How often the collector checks whether the table is full.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Runs forever, removing finished and idle flows and making room in a full table. Sets `warning` while the table is nearly full.
+/// Runs forever, removing finished and idle flows and evicting entries from a full table. Sets `warning` while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut crowding = Crowding::default();
     let is_under_pressure = || {
@@ -84,7 +83,7 @@ async fn ask<T: Send + 'static>(
 ) -> Result<T, NetworkError> {
     let tables = tables.clone();
     let answered = spawn_blocking(move || question(&tables)).await;
-    // The thread fails to answer only if the runtime is shutting down.
+    // The thread fails to return only if the runtime is shutting down.
     answered.map_err(|_| NetworkError::Stopped)?
 }
 

@@ -40,7 +40,7 @@ pub struct NetworkConfig {
     pub identity: watch::Receiver<Identity>,
 }
 
-/// The wanted state of the network, made from [`skep_model::desired::Desired`].
+/// The desired state of the network, derived from [`crate::core::desired::Desired`].
 #[derive(Debug, Clone, Default)]
 pub struct Feed {
     pub items: Arc<Items>,

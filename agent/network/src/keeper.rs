@@ -1,10 +1,7 @@
 //! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in `skep status` such as
 //! "published port ... does not work on this node" come from here. `network/core/tables.rs` decides which tasks get connections.
 //!
-//! The keeper task owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the
-//! node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any
-//! change triggers one full update, called a *pass*. A failed pass is repeated at the next tick. Liveness does not wait for a pass,
-//! because the probes write it to the kernel at once: see [`crate::floating_ip::io::sink`].
+//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed update is retried at the next tick. Liveness does not wait for an update, because the probes write it to the kernel at once: see [`crate::ingress::io::sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -59,8 +56,7 @@ use crate::{Feed, NetworkConfig, NetworkError, flow_routes, flows, zones};
 const TICK: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly from Skep itself.
 const LINK_PAUSE: Duration = Duration::from_millis(100);
-/// Updates after interface changes may use at most 1/`LINK_SHARE` of the time, because an update is slow on a node with hundreds of
-/// containers.
+/// After an interface change, the delay is this many times the duration of the last update, because an update is slow on a node with hundreds of containers.
 const LINK_SHARE: u32 = 10;
 
 #[derive(Debug)]
@@ -78,7 +74,7 @@ pub enum Question {
 pub struct Sources {
     pub desired: watch::Receiver<Feed>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
-    /// Nodes that are marked as dead, but whose kernel still answers.
+    /// Nodes that are marked as dead, but whose kernel still responds.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
@@ -187,7 +183,7 @@ impl Keeper {
         let mut announcer = std::pin::pin!(announcer);
         let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
         let mut fed = true;
-        // The ingress, firewall and tunnel tasks stop before the keeper task. Each flag says whether one of them still runs.
+        // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them still runs.
         let (mut caring, mut watching, mut tunnelling) = (true, true, true);
         let mut waiting: Vec<ApplyRequest> = Vec::new();
         loop {
@@ -216,7 +212,7 @@ impl Keeper {
                     Some(Question::Stop { remove, answer }) => {
                         let errors = self.stop(remove).await;
                         if answer.send(errors).is_err() {
-                            tracing::debug!("nobody waited for the network's stop");
+                            tracing::debug!("the caller of the network's stop request is gone");
                         }
                         return;
                     }
@@ -423,8 +419,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Tells other nodes which local tasks have ended. This is urgent, because the other nodes keep sending to these tasks until they
-    /// are told.
+    /// Announces to other nodes which local tasks have ended. This is urgent, because until then they keep sending traffic to these tasks.
     fn tell_ended(&self, desired: &Feed) {
         self.sinks.watched.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended;
@@ -607,7 +602,7 @@ impl Keeper {
             Question::Stop { .. } => true,
         };
         if !told {
-            tracing::debug!("a question to the network was given up");
+            tracing::debug!("a request to the network was cancelled");
         }
     }
 

@@ -72,7 +72,7 @@ use io::namespace::Namespace;
 use keeper::{KeeperReports, Question};
 
 const DNS_PORT: u16 = 53;
-/// How many requests may be queued for the keeper task. When the queue is full, each sender waits until its own deadline.
+/// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until its own deadline.
 const QUEUE: usize = 64;
 
 /// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from `run_dir`, or else `state_dir`.
@@ -186,7 +186,7 @@ impl Network {
         self.told.mtu.clone()
     }
 
-    /// A test checks whether packets with another node's source address reach this node. Returns the result of that test.
+    /// The result of the test whether packets with another node's source address reach this node.
     pub fn finding(&self) -> watch::Receiver<Finding> {
         self.finding.clone()
     }
@@ -206,7 +206,7 @@ impl Network {
         self.tunnel.clone()
     }
 
-    /// Begins to replace this node's WireGuard keys. Returns `false` if a replacement is already under way.
+    /// Starts a rotation of this node's WireGuard keys. Returns `false` if one is already in progress.
     ///
     /// # Errors
     /// When the network has stopped.
@@ -251,7 +251,7 @@ impl Network {
         flows::usage(&self.flows).await
     }
 
-    /// Sends a request to the keeper task, and waits for the answer.
+    /// Sends a request to the network reconciler, and waits for the response.
     async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, NetworkError> {
         let (answer, answered) = oneshot::channel();
         let sent = self.questions.send(question(answer)).await;
@@ -276,7 +276,7 @@ impl Network {
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {
-            // This flag keeps new local Docker networks (twins) from being created.
+            // This flag prevents the creation of new local Docker networks.
             self.leaves.store(true, Ordering::Release);
             let _turn = self.twin_turn.lock().await;
             let taken = take_twins_away(&self.engine, &self.driver).await;
@@ -288,7 +288,7 @@ impl Network {
             if let Err(error) = helper.await
                 && !error.is_cancelled()
             {
-                tracing::error!(error = %chain(&error), "a task of the network");
+                tracing::error!(error = %chain(&error), "a network helper task failed");
             }
         }
         if let Some(caretaker) = self.caretaker.lock().await.take() {
@@ -303,7 +303,7 @@ impl Network {
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));
         }
-        // The keeper task has answered the stop request, so it has no work left.
+        // The network reconciler has responded to the stop request, so it has no work left.
         self.keeper.abort();
         if errors.is_empty() {
             Ok(())

@@ -2,9 +2,7 @@
 //! (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the firewalld zone of its interfaces, and turns
 //! `ip_forward` on. `network/keeper.rs` restores the nftables table.
 //!
-//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly, because nothing reports
-//! a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow on a busy machine. They run in this separate
-//! task, so that they do not delay the keeper's handling of dead nodes.
+//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly, because nothing reports a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow on a busy machine. They run in this separate task, so that they do not delay the network reconciler's handling of dead nodes.
 
 use std::future::pending;
 use std::io;
@@ -60,14 +58,13 @@ async fn loss(events: Option<&NftEvents>) -> io::Result<()> {
 fn log_deafness(error: &io::Error) {
     tracing::warn!(
         error = %chain(error),
-        "cannot hear of changes to nftables; flushed rules are found within {} s", TICK.as_secs()
+        "cannot receive nftables events; flushed rules are found within {} s", TICK.as_secs()
     );
 }
 
 async fn look(seen: &watch::Sender<Seen>) {
     let table = nft::exists().await;
-    // The keeper task is notified at once, because the remaining checks may be slow. It is notified again at every check while the
-    // table is missing, because its attempt to restore the table may have failed.
+    // The network reconciler is notified at once, because the remaining checks may be slow. It is notified again at every check while the table is missing, because its attempt to restore the table may have failed.
     let is_gone = matches!(table, Ok(false));
     seen.send_if_modified(|seen| {
         seen.table_is_gone = is_gone;

@@ -2,8 +2,7 @@
 //! when to test and what counts as a fault. The texts are in `network/core/reach/words.rs`.
 //!
 //! - UDP 7946: the liveness probes show whether packets are lost, and in which direction.
-//! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers'
-//!   packets, and answers the tests of other nodes.
+//! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers' packets, and responds to the tests of other nodes.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
 //! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two neighbours. These are the nodes
@@ -191,7 +190,7 @@ impl Tester<'_> {
         for Packet { to, test, size } in packets {
             // A packet that cannot be sent counts as lost.
             if let Err(error) = self.socket.send(test.way, *to, &test.seal(key, *size)) {
-                tracing::debug!(error = %chain(&error), %to, "send a test of the network");
+                tracing::debug!(error = %chain(&error), %to, "cannot send a connectivity test");
             }
         }
     }

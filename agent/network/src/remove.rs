@@ -21,7 +21,7 @@ use crate::io::namespace::Namespace;
 use crate::io::{firewalld, iptables, nft};
 use crate::{Driver, NetworkError, tunnel};
 
-/// The handles and folders that are needed to clean up a network that is not running.
+/// The handles and directories that are needed to clean up a network that is not running.
 #[derive(Debug, Clone)]
 pub struct Leftover {
     pub driver: Driver,

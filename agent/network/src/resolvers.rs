@@ -136,7 +136,7 @@ impl Shared {
         }
     }
 
-    /// Serves while the rules are installed: after a restart of the agent, the old rules still lead to the sockets.
+    /// Serves queries even before the rules are installed, because after an agent restart the old rules still lead to the sockets.
     async fn serve(
         &self,
         number: u32,

@@ -56,7 +56,7 @@ pub async fn start(
     let mtu = overlay_mtu(underlay.mtu, address);
     // A failure is not fatal. Small swarms work with the default table sizes, and `skep doctor` reports when the tables fill up.
     if let Err(error) = sysctl::enlarge_neighbour_tables() {
-        tracing::warn!(error = %chain(&error), "the kernel's tables of neighbours stay small");
+        tracing::warn!(error = %chain(&error), "cannot enlarge the kernel's neighbour tables");
     }
     let namespace = open_namespace(&config, &driver).await?;
     let links = driver

@@ -1,9 +1,6 @@
-//! Maintains the WireGuard devices of encrypted networks and replaces their keys. The problem "encrypted networks do not work on this
-//! node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
+//! Maintains the WireGuard devices of encrypted networks and rotates their keys. The problem "encrypted networks do not work on this node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
 //!
-//! There is one device for each of this node's key pairs. The task reads the desired state and the liveness of other nodes. It makes
-//! and watches the devices, gives them keys and peers, and replaces the key pair from time to time. Even if this task fails, no packet
-//! leaves in clear text, because the devices' namespace has no other way out.
+//! There is one device for each of this node's key pairs. The task reads the desired state and the liveness of other nodes. It creates and watches the devices, gives them keys and peers, and rotates the key pair periodically. Even if this task fails, no packet leaves in clear text, because the devices' namespace has no other way out.
 
 mod devices;
 
@@ -57,7 +54,7 @@ pub struct Setup {
     pub mtu: watch::Receiver<u32>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub state: watch::Sender<State>,
-    /// Requests to replace the key pair. The answer is `false` while a replacement is under way.
+    /// Requests to rotate the key pair. The response is `false` while a rotation is in progress.
     pub renewals: mpsc::Receiver<oneshot::Sender<bool>>,
 }
 
@@ -106,7 +103,7 @@ pub async fn run(setup: Setup) {
         for (answer, begun) in waiting.drain(..) {
             let answer: oneshot::Sender<bool> = answer;
             if answer.send(begun).is_err() {
-                tracing::debug!("nobody waited for the new key");
+                tracing::debug!("the caller of the key rotation is gone");
             }
         }
         let setup = &mut tunnel.setup;
@@ -215,7 +212,7 @@ impl Tunnel {
         Ok(Some(sessions.remove(&self.keys.sending).unwrap_or_default()))
     }
 
-    /// Makes sure that the key pair has a running device with the wanted configuration.
+    /// Ensures that the key pair has a running device with the desired configuration.
     async fn ensure(&mut self, pair: &Pair, wanted: Device, mtu: u32) -> Result<Seen, TunnelError> {
         let seen = match self.devices.get(&self.setup.site, pair.slot).await? {
             Some(seen) => seen,
@@ -231,9 +228,7 @@ impl Tunnel {
             let links = self.devices.links();
             links.set_up_wireguard(&name(pair.slot), address, mtu).await?;
         }
-        // WireGuard changes a peer's endpoint by itself when packets arrive. So `wanted` is compared with the last applied
-        // configuration, not with the device's actual state. But if the device has an unexpected private key, its actual state is
-        // used.
+        // WireGuard changes a peer's endpoint by itself when packets arrive. So the desired configuration is compared with the last applied one, not with the device's actual state. The actual state is used only if the device has an unexpected private key.
         let is_same = seen.device.private_key == wanted.private_key;
         let from = told
             .map(|(told, _)| told)

@@ -1,7 +1,7 @@
 //! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes the local network once
 //! the swarm network is gone and no container uses it. The options and the errors for clashes are in `io/docker/networks.rs`.
 //!
-//! A *twin* is the local network for an overlay. A *part* is a local network that another driver makes, such as macvlan.
+//! Overlays use Skep's driver. *External* networks are those that another driver creates, such as macvlan.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ use skep_model::{Items, NetworkItem};
 use crate::{Network, NetworkError};
 
 impl Network {
-    /// Creates the local Docker network (twin) for a swarm network, unless it exists. Returns the Engine's id of the local network.
+    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the local network.
     ///
     /// # Errors
     /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
@@ -30,8 +30,7 @@ impl Network {
             return Ok(engine_id);
         }
         let engine_id = self.find_or_create_twin(network).await?;
-        // The twin comes first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and
-        // the keeper reports that it is missing.
+        // The local network is created first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and the network reconciler reports that it is missing.
         if !network.internal
             && let Err(error) = self.ensure_gwbridge().await
         {
@@ -53,8 +52,7 @@ impl Network {
         let mut leaving = false;
         for twin in self.engine.twins().await? {
             if twin.network_id != network.network_id {
-                // A new network can reuse the name and subnet of a removed network at once. The removed network's leftover twin may
-                // then clash with the new network.
+                // A new network can reuse the name and subnet of a removed network at once. The leftover local network of the removed one may then clash with it.
                 let removed = !is_known(&items, &twin.network_id);
                 leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
                 continue;
@@ -80,7 +78,7 @@ impl Network {
     /// Removes the local Docker networks that no container uses and that the managers no longer assign to this node.
     ///
     /// # Errors
-    /// When the Engine does not answer.
+    /// When the Engine does not respond.
     pub async fn remove_unused_twins(&self) -> Result<(), NetworkError> {
         let items = self.desired.borrow().items.clone();
         let twins = self.driver.twins().borrow().clone();
@@ -91,10 +89,7 @@ impl Network {
         for twin in self.engine.twins().await? {
             let is_unused = !is_known(&items, &twin.network_id);
             if is_unused && !self.engine.remove_network(&twin.engine_id, &twin.name).await? {
-                tracing::debug!(
-                    network = twin.name,
-                    "a network without a use here still has containers"
-                );
+                tracing::debug!(network = twin.name, "an unassigned network still has containers");
             }
         }
         Ok(self.remove_unused_parts().await?)
@@ -124,7 +119,7 @@ mod tests {
 
     use crate::core::records::DriverRecords;
 
-    /// What the Engine lists is what it was asked for.
+    /// The Engine lists a network with the options that it was created with.
     #[test]
     fn a_network_that_the_driver_forgot_is_learned_again() {
         let mut app = NetworkItem {

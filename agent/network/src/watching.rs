@@ -54,7 +54,7 @@ impl Network {
         for read in 1_u32.. {
             tick.tick().await;
             if let Err(error) = watch.read(|seen| sums.add(seen)) {
-                tracing::warn!(error = %chain(&error), "the programs tell of fewer packets than they should");
+                tracing::warn!(error = %chain(&error), "cannot read all flow samples from the eBPF programs");
             }
             if read % READS != 0 {
                 continue;
@@ -80,7 +80,7 @@ impl Network {
                 match self.watch().await {
                     Ok(next) => watch = next,
                     Err(error) => {
-                        tracing::warn!(error = %chain(&error), "nobody hears any more who talks to whom");
+                        tracing::warn!(error = %chain(&error), "flow reporting has stopped");
                         *self.readers.lock().await = None;
                         return;
                     }

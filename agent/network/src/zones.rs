@@ -1,5 +1,4 @@
-//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server
-//! answers, and reports unusable addresses in `skep status`. `core/zones.rs` defines the names, and the server is in the crate `dns`.
+//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server listens, and reports unusable addresses in `skep status`. `core/zones.rs` defines the names, and the server is in the crate `dns`.
 
 mod certificates;
 
@@ -29,7 +28,7 @@ pub struct Keeper {
     identity: watch::Receiver<Identity>,
     certificates: Arc<Certificates>,
     server: Option<Outside>,
-    /// The addresses on which the server answers, or would answer if there were a zone.
+    /// The addresses on which the server listens, or would listen if there were a zone.
     addresses: BTreeSet<IpAddr>,
     /// The gateway's routing table. It is cached so that unchanged labels are not parsed again.
     routes: Option<Table>,
@@ -120,8 +119,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns the addresses that the DNS server answers on, and a message for each port that cannot be bound. If no server runs, this
-    /// function tries to bind the ports as a test.
+    /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be bound. If no server runs, this function tries to bind the ports as a test.
     pub fn answering(&self) -> Answering {
         match &self.server {
             Some(server) => {

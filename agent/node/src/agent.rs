@@ -1,7 +1,7 @@
 //! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
 //! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
 //!
-//! Beside an Engine in Swarm mode, the agent runs in its *small mode*: it only helps `skep migrate` (`passing.rs`).
+//! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports `skep migrate` (`passing.rs`).
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -38,21 +38,21 @@ use crate::socket_relay::relay_socket;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const SETTLE: Duration = Duration::from_secs(20);
-/// Other nodes take this node's ingress addresses in less; without them, the leases end by themselves.
+/// Other nodes normally take over this node's floating IPs sooner. If none does, the leases expire.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// Until the Engine is asked again whether it is in Swarm mode.
+/// Delay before the Engine's Swarm mode is checked again.
 const ENGINE_RETRY: Duration = Duration::from_secs(5);
-/// How often the small mode looks whether the Engine has left Swarm mode.
+/// How often the agent in migration-only mode checks whether the Engine has left Swarm mode.
 const SWARM_MODE_LOOK: Duration = Duration::from_millis(500);
-/// Connections of the API may end by themselves for this long.
+/// How long open API connections get to finish at shutdown.
 const API_GOODBYE: Duration = Duration::from_secs(5);
-/// Connections from managers that wait for the API to take them.
+/// Max reverse tunnel connections from managers that the API server has not accepted yet.
 const VISITS: usize = 16;
 
-/// Runs until SIGTERM or SIGINT. Containers and forwarding go on afterwards.
+/// Runs until SIGTERM or SIGINT. Containers and packet forwarding keep running afterwards.
 ///
 /// # Errors
-/// When this host could not work, with what to do; or when state or sockets cannot be used.
+/// The host is unsuitable (the error says how to fix it), or the state directory or a socket cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     // This check comes first, because the following steps write to the state directory.
     skep_manager::state_dir::check_format(&options.state_dir)?;
@@ -62,11 +62,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     make_private_dir(&options.state_dir)?;
     let memory = system::memory()?;
-    // An agent that another one keeps from working must not take its driver's socket.
+    // Bind first: if another agent is running, this one must fail before it replaces the driver's socket.
     let listener = listen(&options.socket)?;
     let from_relay = bind(&relay_socket(&options.socket))?;
     skep_volume::freezer::thaw_noted(options.socket.parent().unwrap_or(Path::new("")));
-    // As early as can be: a Docker Engine that starts now waits for its network driver.
+    // Start the driver as early as possible, because a starting Docker Engine waits for it.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     let from_migrate = bind(&forwarding::socket(&options.socket))?;
     let passing = forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
@@ -172,11 +172,11 @@ fn start_again() -> anyhow::Error {
     anyhow!(std::process::Command::new(program).args(words).exec()).context("start the agent again")
 }
 
-/// Takes the membership up again, says READY, and keeps the status line.
+/// Resumes the swarm membership, sends READY to systemd, and keeps the status line up to date.
 async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
-    // A Docker that has yet to start waits for READY, and it needs only the driver's socket.
+    // If Docker has not started yet, it is waiting for READY and needs only the driver's socket.
     if is_docker_running().await {
         daemon.settled(SETTLE).await;
     }
@@ -194,7 +194,7 @@ async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     }
 }
 
-/// Asks systemd, because the Engine's socket takes connections before the Engine is started.
+/// Queries systemd, because the Engine's socket accepts connections before the Engine has started.
 async fn is_docker_running() -> bool {
     match systemd::property("docker.service", "ActiveState").await {
         Ok(state) => state == "active",
@@ -205,7 +205,7 @@ async fn is_docker_running() -> bool {
     }
 }
 
-/// Resolves only when the work failed.
+/// Resolves only if the task fails.
 async fn failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
     match work.await {
         Ok(Ok(())) => std::future::pending().await,
@@ -228,11 +228,11 @@ fn status_line(membership: &Membership) -> String {
 
 fn notify(state: &[NotifyState]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(error = %chain(&error), "tell the service manager");
+        tracing::warn!(error = %chain(&error), "notify the service manager");
     }
 }
 
-/// Refuses to start where the agent could not work. An Engine that is down is no reason: it may start after us.
+/// Fails if the agent cannot work on this host. A stopped Engine is not an error, because it may start after the agent.
 fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     skep_ebpf_loader::check_programs()?;
     if let Err(findings) = skep_ebpf_loader::check_kernel() {
@@ -251,8 +251,7 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Resolves only if the Engine is in Swarm mode, and returns its data folder. The agent must be ready before this has an answer:
-/// systemd starts the Engine after the agent.
+/// Resolves only if the Engine is in Swarm mode, and returns its data root. The agent must report readiness without waiting for this, because systemd starts the Engine after the agent.
 async fn engine_in_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {
@@ -273,7 +272,7 @@ fn make_private_dir(path: &Path) -> anyhow::Result<()> {
     made.with_context(|| format!("make the state directory {}", path.display()))
 }
 
-/// Mode 0660, group docker where it exists: who may use the Engine may use Skep.
+/// Binds the API socket with mode 0660 and group docker, if that exists. Anyone who may use the Engine may use Skep.
 fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
@@ -291,7 +290,7 @@ fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Mode 0600, in place of an older socket. Never open to others, not even for a moment.
+/// Binds a socket with mode 0600, replacing any stale one. It is never accessible to other users, even briefly.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     or_empty(std::fs::remove_file(path))
         .with_context(|| format!("remove the old socket {}", path.display()))?;

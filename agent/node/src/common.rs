@@ -25,34 +25,34 @@ use tokio_util::task::TaskTracker;
 
 use crate::core::condition::{Condition, Part};
 
-/// What an agent has, swarm or not.
+/// The agent's state that exists whether or not the node is in a swarm.
 #[derive(Clone, Debug)]
 pub struct Common {
     pub state_dir: PathBuf,
     pub files: TaskFiles,
     pub pin_dir: PathBuf,
-    /// How programs get onto interfaces.
+    /// How eBPF programs are attached to interfaces.
     pub hook: Hook,
-    /// Bytes of memory of this host.
+    /// The host's memory, in bytes.
     pub memory: u64,
     /// Skep's API socket.
     pub socket: PathBuf,
     pub engine: Engine,
     pub data_root: DataRoot,
-    /// Connections from managers, for this node's API.
+    /// Reverse tunnel connections from managers to this node's API.
     pub visits: mpsc::Sender<Visit>,
-    /// What the gateway's container mounts.
+    /// The files that the gateway's container mounts.
     pub gateway: GatewayFiles,
     pub driver: Driver,
     /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no networks.
     pub has_data_plane: bool,
     /// The program that moves ingress addresses through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
-    /// The newest level of the swarm that this agent knows.
+    /// The newest feature level that this agent supports.
     pub newest_level: u32,
-    /// The host shuts down, see `shutdown.rs`.
+    /// Set when the host is shutting down. See `shutdown.rs`.
     pub is_going_down: watch::Sender<bool>,
-    /// What the agent was started with.
+    /// The settings that the agent was started with.
     pub settings: Arc<[Setting]>,
     pub clock: Clock,
     /// Whether this node serves the live page.
@@ -60,7 +60,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// Of the namespace of encrypted networks and the sockets of their devices.
+    /// The directory that holds the network namespace of encrypted networks, and the sockets of their devices.
     pub(crate) fn run_dir(&self) -> PathBuf {
         self.socket.parent().map(PathBuf::from).unwrap_or_default()
     }
@@ -74,12 +74,12 @@ impl Common {
         }
     }
 
-    /// What containers get that mount Docker's socket.
+    /// The sockets that a container gets when it mounts Docker's socket.
     pub fn sockets(&self) -> Sockets {
         docker_socket::for_containers(&self.socket, self.engine.socket())
     }
 
-    /// What a network that does not run may have left.
+    /// The resources that a stopped network may have left behind.
     pub fn leftover(&self) -> Leftover {
         Leftover {
             driver: self.driver.clone(),
@@ -101,7 +101,7 @@ pub struct View {
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
-    /// Empty = as `address`.
+    /// Empty means the same as `address`.
     pub data_path_address: String,
     /// `host:port` of this node's manager, if it has or gets one.
     pub advertise: String,
@@ -117,9 +117,9 @@ pub struct View {
     pub manager: watch::Sender<Option<Arc<Manager>>>,
     /// Written by `member/role.rs`.
     pub duty: watch::Sender<Duty>,
-    /// Where the managers are. Written by the session, and by [`View::add_manager`].
+    /// The managers' addresses. Written by the session, and by [`View::add_manager`].
     pub managers: watch::Sender<Managers>,
-    /// The node's items. Written by the session.
+    /// The node's assignments. Written by the session.
     pub desired: watch::Sender<Desired>,
     /// Written by the session.
     pub link: watch::Sender<Link>,
@@ -130,12 +130,11 @@ pub struct View {
     pub description: watch::Sender<Option<NodeDescription>>,
     /// The running network. Written once, by `member/network.rs`.
     pub network: watch::Sender<Option<Arc<Network>>>,
-    /// Raft index of the items that the network follows; 0 before that. Written by `member/network.rs`.
+    /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by `member/network.rs`.
     pub applied: watch::Sender<u64>,
     /// The node's facts and problems. Every task writes its own, with [`View::note`].
     pub condition: watch::Sender<Condition>,
-    /// Orders to fetch a connection for a move or a copy of volumes from a manager. Written by the session. If the queue is full, the oldest
-    /// order is lost, and the source connects again.
+    /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by the session. If the queue is full, the oldest request is dropped, and the source connects again.
     pub relays: broadcast::Sender<TunnelRequest>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,
@@ -154,7 +153,7 @@ impl View {
         self.note(|condition| condition.local_address = nat.local.to_string());
     }
 
-    /// Empty channels, and no addresses.
+    /// Creates a view with empty channels and no addresses.
     pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
         let (node_id, cluster_id) = (identity.node_id.clone(), identity.cluster_id.clone());
         let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
@@ -217,7 +216,7 @@ impl View {
         self.network.borrow().clone()
     }
 
-    /// Waits for a value of `channel` that `is_wanted`. `None`: the membership has ended.
+    /// Waits until the value of `channel` satisfies `is_wanted`. `None`: the membership has ended.
     pub async fn until<T: Clone>(
         &self,
         channel: &watch::Sender<T>,
@@ -228,7 +227,7 @@ impl View {
         self.shutdown.run_until_cancelled(wanted).await.flatten()
     }
 
-    /// Changes the node's condition, and returns whether anything is new. The session tells the managers.
+    /// Updates the node's condition, and returns whether it changed. The session reports it to the managers.
     pub fn note(&self, change: impl FnOnce(&mut Condition)) -> bool {
         self.condition.send_if_modified(|condition| {
             let before = condition.clone();
@@ -237,7 +236,7 @@ impl View {
         })
     }
 
-    /// Says what is wrong with a part of the node; `None`: nothing. Returns whether that is new.
+    /// Sets a component's problem, or clears it with `None`. Returns whether that changed anything.
     pub fn set_problem(&self, part: Part, text: Option<String>) -> bool {
         self.note(|condition| condition.set_problems(part, text))
     }
@@ -261,16 +260,16 @@ impl View {
     }
 }
 
-/// What this node still has to do to be what the swarm wants it to be.
+/// The node's progress towards the role that the swarm has assigned to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Duty {
-    /// The manager that it had when its agent ended has not started yet.
+    /// The node was a manager when its agent stopped, and that manager has not restarted yet.
     pub is_starting: bool,
-    /// What went wrong last; empty: nothing.
+    /// The last error, or empty.
     pub error: String,
 }
 
-/// Whether a manager is heard, for `skep status`.
+/// The state of the session with a manager, for `skep status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     /// `host:port` of the manager the session is with.

@@ -42,26 +42,26 @@ pub use uninstall::{keep, uninstall};
 /// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they return.
 const FIRST_ASSIGNMENTS: Duration = Duration::from_secs(10);
 
-/// How long after a start requests wait for this node's manager. Later ones are told at once why there is none.
+/// How long after the agent's start requests wait for this node's manager. Later requests fail at once, with the reason.
 const MANAGER_START: Duration = Duration::from_secs(20);
 
-/// What this node is now.
+/// This node's membership state.
 #[derive(Clone)]
 enum State {
-    /// What it stored was not read yet.
+    /// The stored state has not been read yet.
     Starting,
     Inactive,
     Pending(String),
-    /// What a manager that leaves is waiting for.
+    /// A manager is leaving. The text says what it is waiting for.
     Leaving(String),
-    /// Node id: what this manager stored needs the unlock key.
+    /// The manager's stored state needs the unlock key. Holds the node id.
     Locked(String),
-    /// Why this node cannot be what it was, and what goes on of it.
+    /// The membership cannot be resumed. Holds the reason, and the view of the parts that still run.
     Broken(String, Option<View>),
     Member(View),
 }
 
-/// Shared by the API, the signal handler and a join that goes on in the background. Clones share the state.
+/// Shared by the API, the signal handler and a background join. Clones share the state.
 #[derive(Clone)]
 pub struct Daemon {
     common: Common,
@@ -70,7 +70,7 @@ pub struct Daemon {
     began: Instant,
 }
 
-/// Held through init, join, leave and resume: one at a time, and the next one waits.
+/// Held during init, join, leave and resume, so that they run one at a time.
 type Slot = OwnedMutexGuard<Option<Member>>;
 
 impl Daemon {
@@ -112,7 +112,7 @@ impl Daemon {
         view
     }
 
-    /// Starts a membership, and waits for its first assignments. Their absence is no error: the session goes on trying.
+    /// Starts a membership and waits for its first assignments. A timeout is not an error: the session keeps retrying.
     async fn begin(&self, start: Start, mut slot: Slot) {
         let view = self.take_up(start, &mut slot);
         drop(slot);
@@ -122,7 +122,7 @@ impl Daemon {
         }
     }
 
-    /// Ends a membership that will be taken up again. Containers and forwarding go on meanwhile.
+    /// Stops a membership that will be resumed. Containers and forwarding keep running meanwhile.
     async fn suspend(&self, member: Member) {
         for error in member.stop(false).await {
             tracing::warn!(error, "stop the membership in order to start it again");
@@ -130,7 +130,7 @@ impl Daemon {
         self.state.send_replace(State::Pending(String::new()));
     }
 
-    /// Waits, soon after the agent's start, until this node's manager runs, if the node has one.
+    /// Waits until this node's manager runs, if it has one. Waits only shortly after the agent's start.
     async fn wait_for_manager(&self) {
         let mut state = self.state.subscribe();
         let started = async {
@@ -144,14 +144,14 @@ impl Daemon {
         }
     }
 
-    /// Other nodes take this node's ingress addresses, or `deadline` passes.
+    /// Hands this node's floating IPs over to other nodes. Waits at most `deadline`.
     pub async fn hand_over(&self, deadline: Duration) {
         if let Some(network) = self.network() {
             network.hand_over_all(deadline).await;
         }
     }
 
-    /// Ends the membership's tasks; containers, tables and forwarding stay.
+    /// Stops the membership's async tasks. Containers, tables and forwarding stay in place.
     pub async fn shut_down(&self) {
         let member = self.turn().await.take();
         // `Inactive` would say that the node has left its swarm.
@@ -163,7 +163,7 @@ impl Daemon {
         }
     }
 
-    /// Waits until the node works by an applied set, from the ledger or from a manager; at most `limit`.
+    /// Waits at most `limit` until the network has applied the assignments, whether cached or from a manager.
     pub async fn settled(&self, limit: Duration) {
         let Some(view) = self.view() else { return };
         let up = async {
@@ -178,7 +178,7 @@ impl Daemon {
     }
 }
 
-/// From the replicated state where this node has it, else what the assignments say.
+/// Lists the managers' node ids and addresses: from the Raft state if this node has it, else from the assignments.
 fn managers(view: &View) -> Vec<(String, String)> {
     if let Some(manager) = view.manager() {
         let state = manager.state().borrow().clone();

@@ -12,11 +12,11 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::common::View;
 
-/// Logs sent at a time.
+/// Max number of logs that are streamed concurrently.
 const LOGS: usize = 256;
-/// How long a further log waits for a place before its reader gets an error. Logs that are followed keep their places.
+/// How long another log waits for a permit before its reader gets an error. Followed logs keep their permits.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Pieces that wait for a slow reader; the Engine waits when it is full.
+/// Number of chunks buffered for a slow reader. A full buffer applies backpressure to the Engine.
 const PIECES: usize = 4;
 
 /// Sends logs until shutdown.
@@ -36,7 +36,7 @@ impl Logs {
         }
     }
 
-    /// Begins to send a log; answers at once.
+    /// Starts sending a log in the background.
     pub fn send(&self, order: LogRequest) {
         let logs = self.clone();
         tokio::spawn(async move { logs.view.shutdown.run_until_cancelled(logs.one(order)).await });
@@ -46,7 +46,7 @@ impl Logs {
         let (sender, pieces) = mpsc::channel(PIECES);
         let reading = async {
             self.read(&order, sender).await;
-            // The stream ends with the sender, and the call with the stream.
+            // Dropping the sender ends the stream, which ends the RPC.
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -63,7 +63,7 @@ impl Logs {
             data,
             failure,
         };
-        // The manager waits for a sign that the log begins, also of one that says nothing yet.
+        // The manager waits for a first chunk, so send an empty one in case the log has no output yet.
         if sender.send(piece(Vec::new(), String::new())).await.is_err() {
             return;
         }

@@ -31,16 +31,16 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 
-/// What a membership begins with.
+/// The parameters for starting a membership.
 pub struct Start {
     pub identity: Identity,
-    /// As last known.
+    /// The last known managers.
     pub managers: Managers,
-    /// Of a manager that runs already.
+    /// This node's manager, if it is already running.
     pub running: Option<RunningManager>,
-    /// Raft id of the manager that has yet to be started again.
+    /// Raft id of the manager that has yet to be restarted.
     pub stored: Option<u64>,
-    /// What the stored keys are locked with.
+    /// The unlock key that encrypts the stored keys.
     pub lock: Option<UnlockKey>,
     /// Routable address of this node, without port.
     pub address: String,
@@ -48,7 +48,7 @@ pub struct Start {
     pub advertise: String,
     pub data_path_address: String,
     pub description: Option<NodeDescription>,
-    /// From the ledger, or empty.
+    /// From the assignment cache, or empty.
     pub desired: Desired,
 }
 
@@ -180,7 +180,7 @@ impl Member {
         });
     }
 
-    /// What the stored keys were locked with when the membership began.
+    /// The unlock key that encrypted the stored keys when the membership started.
     pub fn first_lock(&self) -> Option<UnlockKey> {
         self.first_lock.clone()
     }
@@ -189,7 +189,7 @@ impl Member {
         &self.view
     }
 
-    /// Ends the tasks, reconciler included; the network goes on.
+    /// Stops the async tasks, including the reconciler. The network keeps running.
     pub async fn quiesce(mut self) -> Member {
         self.view.shutdown.cancel();
         while let Some(ended) = self.tasks.join_next().await {
@@ -200,14 +200,13 @@ impl Member {
         self
     }
 
-    /// Ends everything. Containers go on running. `remove`: kernel objects and local networks go too; otherwise they go
-    /// on forwarding. Collects errors as texts and goes on.
+    /// Stops everything except the containers. With `remove`, also removes kernel objects and local networks; otherwise they keep forwarding. Continues after errors, and returns them as text.
     pub async fn stop(self, remove: bool) -> Vec<String> {
         let quiet = self.quiesce().await;
         let mut errors = Vec::new();
         match quiet.view.network() {
             Some(network) => errors.extend(network.stop(remove).await.err().map(|e| chain(&e))),
-            // It may have come up in part, or be there from before.
+            // The network may have started partly, or be left from an earlier run.
             None if remove => errors.extend(quiet.leftover.remove().await.iter().map(|e| chain(e))),
             None => {}
         }
@@ -216,7 +215,7 @@ impl Member {
             running.stop().await;
         }
         if remove {
-            // The state directory is emptied next. A ledger that is written after that would block the next init or join.
+            // The state directory is emptied next. An assignment cache that is written after that would block the next init or join.
             quiet.view.writes.close();
             quiet.view.writes.wait().await;
         }

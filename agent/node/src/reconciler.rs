@@ -49,19 +49,19 @@ use inspections::{Inspected, Inspections};
 use turns::Turns;
 use work::{Outcome, Worker};
 
-/// The Engine is looked at as a whole this often, whatever its events said.
+/// How often all containers are listed, regardless of events.
 const RELIST: Duration = Duration::from_secs(10);
 
-/// An Engine that is away for longer does not just restart: the node gets no new tasks then.
+/// If the Engine is down for longer, it is not just restarting, and the node gets no new tasks.
 const RESTART: Duration = Duration::from_secs(15);
 
-/// A create or start that takes longer no longer counts towards [`parallel_starts`]: its volume's server may be down.
+/// A create or start that takes longer no longer counts towards [`parallel_starts`]. It may hang because its volume's server is down.
 const LONGEST_TURN: Duration = Duration::from_secs(10);
 
-/// How long the Engine may take for what it began before the shutdown.
+/// How long the shutdown waits for Engine calls that are in flight.
 const LAST_CALLS: Duration = Duration::from_secs(5);
 
-/// What the reconciler is made of.
+/// The reconciler's dependencies.
 pub struct Setup {
     pub engine: Engine,
     pub files: TaskFiles,
@@ -83,28 +83,28 @@ struct Reconciler {
     backoffs: BTreeMap<String, Backoff>,
     started: Instant,
     results: (mpsc::Sender<Finished>, mpsc::Receiver<Finished>),
-    /// Tasks that something was made for on this host.
+    /// The tasks for which files may have been created on this host.
     made: BTreeSet<String>,
-    /// Looks for such tasks on the disk, which may be slow. At most one search is under way.
+    /// Scans the disk for such tasks, which may be slow. At most one scan runs at a time.
     search: JoinSet<Result<BTreeSet<String>, FileError>>,
-    /// Twin networks may have become unused.
+    /// Whether local networks may have become unused.
     tidy: bool,
 }
 
-/// Containers created or started at the same time: a large create must not stall the machine. Each keeps about one core busy.
+/// How many containers are created or started at a time. Each keeps about one core busy, and a large service must not stall the machine.
 fn parallel_starts() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     cores.max(2) * 2
 }
 
-/// Runs until shutdown; stops no container then.
+/// Runs until shutdown. Containers keep running afterwards.
 pub async fn run(setup: Setup) {
     let reconciler = Reconciler::new(setup);
     let (shutdown, calls) = (
         reconciler.worker.view.shutdown.clone(),
         reconciler.worker.calls.clone(),
     );
-    // A task of its own, because the disk may hang.
+    // The sweep runs in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
     tokio::select! {
@@ -142,7 +142,7 @@ impl Reconciler {
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
-            // As many results as there can be tasks under way; a full queue only delays a worker.
+            // One slot for each action that may be in flight. A full queue only delays a worker.
             results: mpsc::channel(1024),
             made: BTreeSet::new(),
             search: JoinSet::new(),
@@ -177,14 +177,14 @@ impl Reconciler {
         }
     }
 
-    /// Subscribes first and lists then, so nothing falls between.
+    /// Subscribes to events before listing the containers, so that no change is missed.
     async fn attach_to_engine(&mut self) -> Result<mpsc::Receiver<Event>, EngineError> {
         self.worker.engine.negotiate().await?;
         let info = self.worker.engine.info().await?;
         self.worker.view.description.send_replace(Some(info.description));
         let events = events::follow(&self.worker.engine)?;
         self.list().await?;
-        // A container that was restarted while no events came has the same row, but another process.
+        // A container that restarted while events were missed has the same list entry, but another process.
         for container in self.observed.containers.values() {
             if matches!(container.phase, Phase::Running { .. }) {
                 self.inspections
@@ -210,7 +210,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The loop while the Engine answers; ends with the error that ended it.
+    /// Runs the main loop while the Engine responds. Returns the error that ended it.
     async fn with_engine(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
         let mut relist = tokio::time::interval(RELIST);
         relist.tick().await;
@@ -230,7 +230,7 @@ impl Reconciler {
                 Some(Ok(found)) = self.search.join_next() => {
                     match found {
                         Ok(task_ids) => self.made.extend(task_ids),
-                        Err(error) => tracing::warn!(error = %chain(&error), "look for files of tasks"),
+                        Err(error) => tracing::warn!(error = %chain(&error), "cannot scan for files of tasks"),
                     }
                     Ok(())
                 }
@@ -247,7 +247,7 @@ impl Reconciler {
         }
     }
 
-    /// One round: plans, starts what is to be done, publishes what is to be said.
+    /// Runs one round: plans, starts the actions, and publishes changed statuses.
     fn step(&mut self) -> Plan {
         let desired = self.desired.borrow_and_update().clone();
         let now = self.now();
@@ -291,7 +291,7 @@ impl Reconciler {
         tokio::spawn(async move {
             let outcome = worker.perform(action, &desired).await;
             if results.send(Finished { task_id, outcome }).await.is_err() {
-                tracing::debug!("a result after the end");
+                tracing::debug!("an action finished after the reconciler stopped");
             }
         });
     }
@@ -329,7 +329,7 @@ impl Reconciler {
     }
 
     fn try_later(&mut self, task_id: String, reason: &str) {
-        // A first failure may be over in a moment.
+        // The first failure is not shown, because it may be transient.
         if self.backoffs.contains_key(&task_id) {
             self.say_obstacle(&task_id, reason);
         }
@@ -341,7 +341,7 @@ impl Reconciler {
         self.observed.retry_at.insert(task_id, at);
     }
 
-    /// A task that cannot start shows why, though its node goes on trying.
+    /// Shows in a task's status why it cannot start, while the node keeps retrying.
     fn say_obstacle(&mut self, task_id: &str, reason: &str) {
         let status = self.observed.statuses.get_mut(task_id);
         let status = status.filter(|s| s.state < TaskState::Running as i32 && s.err != reason);
@@ -356,7 +356,7 @@ impl Reconciler {
         self.worker.view.statuses.send_replace(statuses);
     }
 
-    /// Takes one event and all that wait behind it.
+    /// Handles one event and all events queued behind it.
     fn see_all(
         &mut self,
         first: Option<Event>,
@@ -369,8 +369,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The Engine tells of a container's end before it takes the container's network down, and answers no inspection meanwhile.
-    /// The event itself counts then, unless the answer of an earlier inspection could still overwrite it.
+    /// The Engine reports a container's exit before it tears down the container's network, and does not respond to inspections meanwhile. So the exit is taken from the event itself, unless the result of an earlier inspection could still overwrite it.
     fn see(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
@@ -383,8 +382,7 @@ impl Reconciler {
         self.inspections.changed(id, event.task_id);
     }
 
-    /// After a failed inspection, the list must say how the container is before its task goes on. Otherwise a job that has run and
-    /// ended could still count as created, and be started again.
+    /// After a failed inspection, the containers are listed before the task proceeds. Otherwise a job that has already run and exited could still count as created, and be started again.
     async fn learn_all(&mut self, results: Vec<Inspected>) -> Result<(), EngineError> {
         let needs_list = results
             .iter()
@@ -396,7 +394,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// A container that cannot be inspected never counts as gone: a second one would start on its volumes.
+    /// A container that cannot be inspected never counts as gone, because a second container would then start on its volumes.
     fn learn(&mut self, inspected: Inspected) {
         let containers = &mut self.observed.containers;
         match inspected.answer {
@@ -406,7 +404,7 @@ impl Reconciler {
             Ok(None) => self.tidy |= containers.remove(&inspected.container_id).is_some(),
             Err(error) => match inspected.row {
                 Some(row) => {
-                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "only the list tells of this container");
+                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "cannot inspect a container, using its list entry");
                     let container = without_inspection(containers.get(&row.id), row);
                     containers.insert(inspected.container_id, container);
                 }
@@ -415,8 +413,7 @@ impl Reconciler {
         }
     }
 
-    /// While an ended container is kept, what it mounts from disk stays with it. What cannot be removed now is found again
-    /// when everything is listed.
+    /// Removes a task's files. While its exited container is kept, the files that it mounts from disk stay. Files that cannot be removed now are found again at the next full listing.
     fn remove_files(&self, task_id: String) {
         let files = self.worker.files.clone();
         let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);

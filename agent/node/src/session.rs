@@ -1,5 +1,4 @@
-//! The node's connection to a manager. Receives assignments, and sends the node's greeting (`core/condition.rs`) and the states of its
-//! tasks (`core/reports.rs`). Sets how soon a report is sent again.
+//! The node's connection to a manager. Receives assignments, and sends the node's status (`core/condition.rs`) and the states of its tasks (`core/reports.rs`). Sets how soon a report is sent again.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,21 +21,21 @@ use crate::visits;
 #[cfg(test)]
 mod tests;
 
-/// A report that the managers' set does not show after this time is sent again.
+/// A report is sent again if the assignments do not reflect it after this time.
 const RESEND: Duration = Duration::from_secs(5);
-/// A client that takes no message for this long is replaced: neither side may wait for the other for ever.
+/// A client that accepts no message for this long is replaced, so that neither side waits for the other forever.
 const SEND: Duration = Duration::from_secs(10);
 /// The pause before a new client is started.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What a session works with.
+/// The session's dependencies.
 pub struct Setup {
     pub view: View,
     pub state_dir: PathBuf,
-    /// The newest level of the swarm that this agent knows.
+    /// The newest feature level that this agent supports.
     pub newest_level: u32,
     pub logs: Logs,
-    /// Takes connections from managers to this node's API.
+    /// Receives the reverse tunnels from managers to this node's API.
     pub visits: mpsc::Sender<Visit>,
 }
 
@@ -46,7 +45,7 @@ struct Session {
     seen: SeenFile,
     logs: Logs,
     visits: mpsc::Sender<Visit>,
-    /// The last greeting that the client was given.
+    /// The last node status that was given to the client.
     hello: NodeStatus,
     connected: bool,
     reported: Reported,
@@ -75,7 +74,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
         acknowledged: 0,
     };
     loop {
-        // The first greeting already says whether this node can take tasks.
+        // The disk is checked first, so that the first node status says whether this node can take tasks.
         session.storage.look().await;
         session.hello = session.current_hello();
         let client = connect(SessionConfig {
@@ -90,7 +89,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
 }
 
 impl Session {
-    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments do not fit this node's set.
+    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied to the current ones.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
         let (mut condition, mut description) =
             (self.view.condition.subscribe(), self.view.description.subscribe());
@@ -140,7 +139,7 @@ impl Session {
             }
             SessionEvent::Seen(seen) => {
                 if let Err(error) = self.seen.keep(&seen).await {
-                    tracing::warn!(error = %chain(&error), "write down how far the swarm is");
+                    tracing::warn!(error = %chain(&error), "cannot save the swarm's high-water mark");
                 }
             }
             SessionEvent::Log(order) => self.logs.send(order),
@@ -150,7 +149,7 @@ impl Session {
         Ok(())
     }
 
-    /// Writes the ledger first, so that a crash forgets nothing that the node has acted on.
+    /// Writes the assignment cache first, so that a crash loses nothing that the node has acted on.
     async fn take(&mut self, desired: Desired) {
         self.storage.store(&desired).await;
         if let Some(mut managers) = desired.managers() {
@@ -175,7 +174,7 @@ impl Session {
         // The next session begins with a COMPLETE set; until then nothing is deleted.
         self.view.desired.send_if_modified(|desired| {
             desired.complete = false;
-            // Nobody has to act on this.
+            // Receivers need not be woken for this change.
             false
         });
     }
@@ -185,7 +184,7 @@ impl Session {
         self.view.condition.borrow().hello(&self.hello, engine)
     }
 
-    /// Greets again if the node has something new to say of itself.
+    /// Sends the node status if it has changed.
     async fn greet(&mut self, client: &SessionHandle) -> Result<(), String> {
         let hello = self.current_hello();
         if !self.connected || hello == self.hello {
@@ -195,7 +194,7 @@ impl Session {
         send(client, NodeMessage::Hello(hello)).await
     }
 
-    /// Reports the tasks of which the managers know less than this node.
+    /// Reports the task statuses that the managers do not have yet.
     async fn report(&mut self, client: &SessionHandle) -> Result<(), String> {
         if !self.connected {
             return Ok(());
@@ -210,7 +209,7 @@ impl Session {
         send(client, NodeMessage::Report(reports)).await
     }
 
-    /// Tells the managers which items this node's tables follow. The managers release a stopping task only after that.
+    /// Reports the index of the assignments that this node's tables have applied. The managers release a stopping task only after that.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
         let applied = *self.view.applied.borrow();
         if !self.connected || applied <= self.acknowledged {

@@ -19,9 +19,9 @@ use skep_host::docker_socket::of_engine;
 use skep_host::io::systemd;
 use skep_host::say_error;
 
-/// Until no node sends new connections to this node's tasks. They hear of it by the next probe.
+/// The wait until no node sends new connections to this node's tasks. Other nodes learn of the shutdown from the next probe.
 const NOTICE: Duration = Duration::from_millis(500);
-/// In memory: it does not outlive the host.
+/// A copy of Docker's settings without `live-restore`. It is in memory, so a reboot removes it.
 const SETTINGS_OFF: &str = "/run/skep/daemon.json";
 
 /// Runs before Docker stops.
@@ -42,7 +42,7 @@ pub async fn run() -> anyhow::Result<()> {
     if !by_settings || !engine.info().await?.live_restore {
         return Ok(());
     }
-    // The file itself stays: at the next boot, the option must be on.
+    // The real file is not changed, because the option must be on again at the next boot.
     fs::write(SETTINGS_OFF, live_restore::switched_off(Path::new(SETTINGS))?)
         .with_context(|| format!("write {SETTINGS_OFF}"))?;
     let none = None::<&str>;

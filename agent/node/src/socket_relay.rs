@@ -23,24 +23,24 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// For so long, requests wait for an agent that is away. Later ones go to the Engine at once.
+/// How long after the agent goes down requests wait for it. Later requests go to the Engine at once.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
-/// Longer headers are nobody's: Docker's limit is the same (Go's `DefaultMaxHeaderBytes`).
+/// Same limit as Docker's (Go's `DefaultMaxHeaderBytes`).
 const MAX_HEAD: usize = 1 << 20;
-/// Until a client that was refused must have hung up.
+/// How long to wait for a refused client to close its connection.
 const GOODBYE: Duration = Duration::from_secs(5);
 const ENDED: &str = "Skep is not running on this node: see systemctl status skep";
 
-/// What stands behind the socket.
+/// Forwards connections to the agent, or to the Engine if the agent is down.
 pub struct Relay {
     agent: PathBuf,
     engine: PathBuf,
-    /// The agent's systemd unit: requests do not wait for one that was stopped.
+    /// The agent's systemd unit. Requests do not wait if the unit was stopped.
     unit: Option<&'static str>,
-    /// How long requests wait for an agent that is away.
+    /// How long requests wait for an agent that is down.
     patience: Duration,
-    /// Since when the agent has been away.
+    /// When the agent was first found to be down.
     away: Mutex<Option<Instant>>,
 }
 
@@ -58,8 +58,7 @@ pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     match relay.serve(listener).await {}
 }
 
-/// Where the agent hears from the relay alone, beside its own socket: only root may connect. Each connection begins with the id of the
-/// user whose connection it is (4 bytes, the highest first), so no client can pass for another user.
+/// The agent's second socket, which is only for the relay. Only root may connect. Each connection starts with the client's uid (4 bytes, big-endian), so that no client can impersonate another user.
 pub fn relay_socket(agent: &Path) -> PathBuf {
     agent.with_file_name("relay.sock")
 }
@@ -117,7 +116,7 @@ impl Relay {
         Ok(())
     }
 
-    /// A connection to the agent for the user with this id; `None` if the agent is away for good, as far as one can tell.
+    /// Connects to the agent on behalf of user `uid`. Returns `None` if the agent appears to stay down.
     async fn agent(self: &Arc<Relay>, uid: u32) -> Option<UnixStream> {
         let mut was_stopped = false;
         loop {
@@ -125,7 +124,7 @@ impl Relay {
                 *self.away.lock() = None;
                 return Some(agent);
             }
-            // During a restart, systemd calls the unit inactive for a moment.
+            // During a restart, systemd briefly reports the unit as inactive.
             let is_stopped = self.is_stopped().await;
             if self.away_for() > self.patience || (was_stopped && is_stopped) {
                 return None;
@@ -149,7 +148,7 @@ impl Relay {
         away.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// The agent may come back and go again without any request.
+    /// Resets the downtime when the agent is back. It may come back and go down again between two requests.
     async fn notice_return(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(PAUSE).await;
@@ -164,7 +163,7 @@ impl Relay {
     }
 }
 
-/// The first request up to its body, with whatever came behind it; `None` if the client sent nothing.
+/// Reads the headers of the first request, plus any bytes that arrived after them. Returns `None` if the client closes first.
 async fn head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     while !bytes.windows(4).any(|four| four == b"\r\n\r\n") {
@@ -185,7 +184,7 @@ fn target(request: &[u8]) -> &str {
     line.split(' ').nth(1).unwrap_or_default()
 }
 
-/// Whether it creates an overlay network, which the Engine alone cannot. Reads its body.
+/// Whether the request creates an overlay network, which the Engine alone cannot do. Reads the request's body.
 async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Result<bool> {
     if !target(request).ends_with("/networks/create") {
         return Ok(false);
@@ -208,8 +207,7 @@ async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Re
     Ok(request.windows(9).any(|nine| nine == b"\"overlay\""))
 }
 
-/// The next request may be for Skep again, so it must come on a new connection. A connection that changes its protocol
-/// (attach, exec, build) has no next request.
+/// Adds `Connection: close`, because the next request may be for Skep again and must use a new connection. An upgraded connection (attach, exec, build) has no next request.
 fn close_after(request: &mut Vec<u8>) {
     let text = request.to_ascii_lowercase();
     let end_of_line = text.windows(2).position(|two| two == b"\r\n");
@@ -228,7 +226,7 @@ async fn refuse(mut client: UnixStream, message: &str) -> io::Result<()> {
     );
     client.write_all(answer.as_bytes()).await?;
     client.shutdown().await?;
-    // If it were closed with a body unread, the client would get an error in place of the answer (unix(7)).
+    // Closing with an unread request body would give the client an error instead of the response (unix(7)).
     match timeout(GOODBYE, tokio::io::copy(&mut client, &mut sink())).await {
         Ok(read) => read.map(|_| ()),
         Err(_) => Ok(()),

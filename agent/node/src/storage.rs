@@ -16,16 +16,16 @@ use crate::common::View;
 use crate::core::condition::Part;
 use crate::io::ledger::Ledger;
 
-/// A busy disk may take so long.
+/// The timeout for a write. A busy disk may take this long.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// One that took longer before is not waited for.
+/// The timeout for a write that has already timed out once.
 const IMPATIENCE: Duration = Duration::from_millis(100);
 
 pub struct Storage {
     state_dir: PathBuf,
-    /// The newest set that is not on the disk.
+    /// The newest assignments that are not on disk yet.
     unwritten: Option<Desired>,
-    /// Under way: a disk that hangs keeps it, and it is the only one.
+    /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<Done>>,
     hangs: bool,
     view: View,
@@ -47,13 +47,13 @@ impl Storage {
         }
     }
 
-    /// Before a set is acted on, so that a crash forgets nothing that this node could have written down.
+    /// Call this before acting on the assignments, so that a crash loses nothing that could have been written.
     pub async fn store(&mut self, desired: &Desired) {
         self.unwritten = Some(desired.clone());
         self.look().await;
     }
 
-    /// To be called now and then: writes what could not be written before, and looks whether there is room.
+    /// Retries a failed write, and checks the free disk space. Call this periodically.
     pub async fn look(&mut self) {
         loop {
             let job = self.job.get_or_insert_with(|| {
@@ -94,7 +94,7 @@ fn place(state_dir: &Path) -> String {
     format!("the state directory {}", state_dir.display())
 }
 
-/// Blocking. Of a disk that is full both is true: that there is no room, and that a write failed. The first is said.
+/// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of the failed write.
 fn write(state_dir: &Path, desired: Option<Desired>, was_short: bool) -> Done {
     let ledger = Ledger::new(state_dir);
     let failed = desired.as_ref().and_then(|desired| ledger.store(desired).err());
@@ -147,7 +147,7 @@ mod tests {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
-            // The only blocking thread stands for a slow disk.
+            // The only blocking thread represents a slow disk.
             let (free, slow) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || slow.recv());
             let (dir, view) = (tempfile::tempdir().unwrap(), View::for_tests());

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::common::View;
 
-/// Begins to open a connection, and returns at once.
+/// Opens a reverse tunnel in the background, and returns at once.
 pub fn open(view: &View, api: &mpsc::Sender<Visit>, order: TunnelRequest) {
     if !order.move_id.is_empty() {
         if view.relays.send(order).is_err() {

@@ -1,4 +1,4 @@
-//! The pure parts: paths, messages, what the sender knows of the target, and which changes make the target equal to the source.
+//! The pure logic: paths, messages, the sender's model of the target, and the changes that make the target equal to the source.
 
 pub mod arrange;
 pub mod blocks;

@@ -1,11 +1,11 @@
-//! Why a copy failed.
+//! The error type of this crate.
 
 use rustix::io::Errno;
 
 /// The alias keeps serde from borrowing these fields from its input.
 type StaticStr = &'static str;
 
-/// Why a copy failed. Each text is a whole clause for users. A side that fails sends its text to the other side.
+/// The reason why a transfer failed. Each message is a complete user-facing clause. A side that fails sends its message to the other side.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum Error {
     #[error("cannot {action} {path} on the {side}: {errno}")]
@@ -47,10 +47,10 @@ pub enum Error {
     Backlog,
     #[error("the copy was cancelled")]
     Cancelled,
-    /// Work on a repository of backups has failed.
+    /// An operation on a backup repository failed.
     #[error("{0}")]
     Backup(String),
-    /// A permanent failure in or of a worker process.
+    /// A worker process failed, or reported a permanent error.
     #[error("{0}")]
     Worker(String),
 }
@@ -70,7 +70,7 @@ impl Error {
         }
     }
 
-    /// Whether a new session may succeed although nobody has repaired anything.
+    /// Whether a new session may succeed without any intervention.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy | Self::Backlog | Self::Connection(_) | Self::Cancelled => true,

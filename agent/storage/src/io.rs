@@ -1,4 +1,4 @@
-//! Everything that touches files or the connection. All functions block, except those that say `async`.
+//! All access to files and to the connection. All functions block, unless they are `async`.
 
 pub mod attributes;
 pub mod content;

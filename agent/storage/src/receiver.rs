@@ -1,4 +1,4 @@
-//! The target's side of a copy: lists what the folder has, then applies the sender's changes.
+//! The target's side of a transfer: lists the directory's current contents, then applies the sender's changes.
 
 pub mod apply;
 #[cfg(test)]
@@ -23,17 +23,15 @@ use crate::io::scan::{Omitted, scan};
 use crate::io::threads;
 use crate::options::Options;
 
-/// How long and how often a session tries to lock the folder. A cancelled session holds the lock until its system call returns.
+/// The delay between attempts to lock the directory. Retries are needed because a cancelled session holds the lock until its system call returns.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS: u32 = 500;
 
-/// Makes `folder` a copy of the folder that a [`Sender`](crate::Sender) sends. The folder must exist, and no other program may write to it.
-/// Its path must not contain a symbolic link.
+/// Makes `dir` a copy of the directory that a [`Sender`](crate::Sender) sends. The directory must exist, and no other program may write to it. Its path must not contain a symbolic link.
 ///
-/// **Everything in the folder is replaced.** Blocks that are equal already do not travel.
+/// **Everything in the directory is replaced.** Blocks that are already equal are not transferred.
 ///
-/// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if the future is dropped, the
-/// folder holds a mix of old and new data, which a later session can complete.
+/// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if the future is dropped, the directory holds a mix of old and new data, which a later session can complete.
 pub async fn receive(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     folder: &Path,
@@ -82,7 +80,7 @@ fn serve(link: &Link, location: &Path, options: Options) -> Result<(), Error> {
     }
 }
 
-/// Keeps other sessions out of the folder until it is closed.
+/// Locks the directory against other sessions until it is closed.
 pub fn lock(folder: &Folder, go_on: GoOn) -> Result<(), Error> {
     for _ in 0..LOCK_ATTEMPTS {
         match fs::flock(folder.root(), FlockOperation::NonBlockingLockExclusive) {
@@ -94,7 +92,7 @@ pub fn lock(folder: &Folder, go_on: GoOn) -> Result<(), Error> {
     Err(Error::Busy)
 }
 
-/// The names of files that also have a hard link outside the folder. A write to such a file would change data outside.
+/// Returns the paths of files that also have a hard link outside the directory. A write to such a file would change data outside it.
 fn linked_to_outside(tree: &Tree) -> Vec<Vec<u8>> {
     let numbers = number_files(tree);
     let mut names_inside = vec![0; tree.len()];
@@ -108,7 +106,7 @@ fn linked_to_outside(tree: &Tree) -> Vec<Vec<u8>> {
     shared.map(|((path, _), _)| path.clone()).collect()
 }
 
-/// Tells the sender all names and hashes. The hashes come from the files themselves, so they are right after any crash.
+/// Sends all names and hashes to the sender. The hashes are computed from the files themselves, so they are correct after any crash.
 fn list(folder: &Folder, tree: Tree, link: &Link) -> Result<(), Error> {
     let (mut jobs, mut files) = (Vec::new(), 0);
     for ((path, entry), number) in tree.iter().zip(number_files(&tree)) {
@@ -126,7 +124,7 @@ fn list(folder: &Folder, tree: Tree, link: &Link) -> Result<(), Error> {
     list_hashes(folder, &jobs, link)
 }
 
-/// Tells the sender the hashes of the files whose names it has got, and ends the list.
+/// Sends the hashes of the listed files, and ends the listing.
 pub fn list_hashes(folder: &Folder, jobs: &[Job], link: &Link) -> Result<(), Error> {
     content::read(folder, jobs, threads::max(), |job, piece| match piece {
         Piece::Holes(_) => link.check(),

@@ -1,8 +1,6 @@
-//! Keeps a copy of some folders on another node. The copy is always one consistent snapshot of all folders, and earlier recovery points stay for a day.
+//! Replicates directories to a standby node. The standby copy is always a consistent snapshot of all directories, and earlier recovery points are kept for a day.
 //!
-//! A [`Replicator`] on the source sends changes as a move does. It needs the programs frozen only while it looks at the last changes, and
-//! sends those afterwards. [`hold`] on the target collects the changes, and applies them all or none (`replication/store.rs`). [`unpack`]
-//! makes real folders from a recovery point, and [`send_back`] takes one to the source.
+//! A [`Replicator`] on the source sends changes in the same way as a move. The programs are frozen only while it captures the last changes, which it sends afterwards. [`hold`] on the target collects the changes, and applies them atomically (`replication/store.rs`). [`unpack`] restores a recovery point into real directories, and [`send_back`] sends one to the source.
 
 #[cfg(test)]
 mod fuzz;

@@ -1,4 +1,4 @@
-//! The source's side of a copy, as its caller sees it.
+//! The public interface of the source's side of a transfer.
 
 mod delta;
 pub mod driver;
@@ -18,15 +18,13 @@ pub use self::transfer::Progress;
 use crate::error::Error;
 use crate::options::Options;
 
-/// Sends a folder to [`receive`](crate::receive) on another node. It may be idle between passes for any time.
+/// Sends a directory to [`receive`](crate::receive) on another node. It may be idle for any length of time between passes.
 ///
-/// After an error, or after one of its futures was dropped, a sender is of no more use. Dropping the sender stops its work. The source's
-/// folder is never changed.
+/// A sender cannot be used again after an error, or after one of its futures was dropped. Dropping the sender stops its work. It never modifies the source directory.
 pub struct Sender(Driver<Session>);
 
 impl Sender {
-    /// Connects to the receiver, and waits until that has listed and hashed what it has already. The path of `folder` must not
-    /// contain a symbolic link, now or at any pass.
+    /// Connects to the receiver, and waits until the receiver has listed and hashed its existing data. The path `dir` must not contain a symbolic link, now or during any pass.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         folder: &Path,
@@ -38,17 +36,17 @@ impl Sender {
         Ok(Self(driver))
     }
 
-    /// Sends what has changed. Programs may write meanwhile, so the target then has files from different moments.
+    /// Sends the changes. Programs may write meanwhile, so the target's files are not a consistent snapshot afterwards.
     pub async fn pass(&mut self) -> Result<Pass, Error> {
         self.0.run(Session::live_pass).await
     }
 
-    /// Repeats passes while they get clearly shorter. Returns the last one, whose duration is an estimate for that of [`Self::finish`].
+    /// Repeats passes as long as they get significantly shorter. Returns the last pass, whose duration estimates that of [`Self::finish`].
     pub async fn catch_up(&mut self) -> Result<Pass, Error> {
         self.0.catch_up(Session::live_pass).await
     }
 
-    /// Runs the last pass. All programs that write to the folder must have stopped. If it succeeds, the target is identical and on disk.
+    /// Runs the last pass. All programs that write to the directory must have stopped. On success, the target is identical and on disk.
     ///
     /// Fails with [`Error::StillWritten`] if a time stamp shows a change during the pass.
     pub async fn finish(mut self) -> Result<Pass, Error> {

@@ -1,11 +1,11 @@
 //! Backups of volumes. The managers store the jobs (`swarm/src/core/volume_backups.rs`). This file starts one async task for each job of
 //! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
 //!
-//! - `save.rs`, `restore.rs` and `restore_test.rs` have the steps of a backup, a restore and a test. `job.rs` is what they share.
-//! - `requests.rs` answers the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
-//! - All work on the repository runs in a process of its own (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
+//! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs` holds their shared context.
+//! - `requests.rs` handles the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
+//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
 //!
-//! After a restart of the agent, a job begins again. Only a restore goes on where it was.
+//! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
 pub mod client;
 mod job;
@@ -39,7 +39,7 @@ use client::Work;
 use job::Job;
 use scratch::Scratch;
 
-/// How often the leader looks for backups that are due.
+/// How often the leader checks for backups that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The managers refuse long reports.
@@ -83,7 +83,7 @@ async fn reconcile<J, S>(
     let mut jobs = TaskSet::default();
     loop {
         let now = desired.borrow_and_update().clone();
-        // The items from the ledger may show jobs that are long over, so only the managers' items count.
+        // Cached assignments may list jobs that ended long ago, so only assignments from the managers count.
         if now.complete {
             has_leftovers |= !jobs.follow(&now.items.volume_jobs, &start).is_empty();
             if has_leftovers {

@@ -1,4 +1,4 @@
-//! The error of a step in a move or a backup, and the steps that both nodes share: giving up, and cleaning up until that succeeds.
+//! The error of a step in a move or a backup, and the steps that both nodes share: aborting, and retrying the cleanup until it succeeds.
 
 use std::time::Duration;
 
@@ -10,17 +10,16 @@ use skep_storage::Pass;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How long a node tries again after transient errors, such as a broken connection. An agent restarts well within this time.
+/// How long a node retries after transient errors, such as a broken connection. An agent restarts well within this time.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause between two tries.
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeError {
-    /// For users.
+    /// The message for users.
     pub text: String,
-    /// Another try may succeed although nobody has repaired anything.
+    /// A retry may succeed without any repair.
     pub is_transient: bool,
 }
 
@@ -66,7 +65,7 @@ impl From<skep_storage::Error> for VolumeError {
     }
 }
 
-/// The copy leaves out what is mounted inside a folder. A move or a backup must not.
+/// Fails if the transfer skipped a mount inside a directory. A move or a backup must be complete.
 pub fn ensure_complete(passes: &[Pass]) -> Result<(), VolumeError> {
     match passes.iter().flat_map(|pass| &pass.mounts).next() {
         Some(mount) => Err(VolumeError::permanent(format!(
@@ -76,14 +75,14 @@ pub fn ensure_complete(passes: &[Pass]) -> Result<(), VolumeError> {
     }
 }
 
-/// Waits until the item meets a condition. Never ends if the item is gone, because the item's task is then being dropped.
+/// Waits until the assignment meets a condition. Never returns if the assignment is gone, because its task is then being dropped.
 pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
     if item.clone().wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Runs `work` until the leader has decided the move. If `work` fails, the managers are told, and the leader then ends the move.
+/// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the leader then ends the move.
 pub async fn until_decided(
     item: &watch::Receiver<MoveItem>,
     status: &watch::Sender<MoveStatus>,

@@ -1,8 +1,7 @@
 //! Freezes containers briefly with the kernel's cgroup freezer. `docker pause` is not used, because the Engine then reports the
 //! container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only the Engine could thaw it.
 //!
-//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. The guard thaws when the agent
-//! is done or gone, and when the time is over. The agent thaws if the guard dies. If both die, a note tells the next agent what to thaw.
+//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. It thaws when the agent finishes or dies, and at the time limit. The agent thaws if the guard dies. If both die, a marker file tells the next agent what to thaw.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -24,12 +23,12 @@ use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::process::own_command;
 
-/// In the agent's run directory, which a reboot empties.
+/// Lists the freezer files of the frozen containers. It is in the agent's run directory, which a reboot empties.
 const NOTE: &str = "frozen";
-/// The names of the file that freezes a group, in version 1 and in version 2 of cgroups.
+/// The freezer file's name in cgroup v1 and v2.
 const FIRST: &str = "freezer.state";
 const SECOND: &str = "cgroup.freeze";
-/// The guard may need this long to start and to end.
+/// Extra time for the guard to start and to exit.
 const GUARD_TIME: Duration = Duration::from_secs(5);
 
 /// The file that freezes a container with all of its processes. `None`: the container has ended.
@@ -43,7 +42,7 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
         .into_iter()
         .find_map(|(controller, file)| {
             let own = skep_host::core::cgroup::folder(&mounts, &groups, controller)?;
-            // The first process may have moved into a group below the container's. A group without the id may hold other programs.
+            // The container's init process may have moved into a child cgroup. A cgroup without the container's id may hold other programs.
             let is_container = |group: &&Path| {
                 group
                     .file_name()
@@ -66,7 +65,7 @@ pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<P
     Ok(freezer_files)
 }
 
-/// Kills all processes of a group, so that none of them runs again even if the group is frozen now.
+/// Kills all processes of a cgroup, so that none of them runs again even if the cgroup is frozen now.
 pub fn kill(freezer_file: &Path) -> io::Result<()> {
     set(freezer_file, true)?;
     let mut groups = Vec::from_iter(freezer_file.parent().map(Path::to_path_buf));
@@ -89,11 +88,11 @@ pub fn kill(freezer_file: &Path) -> io::Result<()> {
             }
         }
     }
-    // With version 1 of cgroups, a frozen process ends only when it is thawed.
+    // With cgroup v1, a frozen process exits only after it is thawed.
     set(freezer_file, false)
 }
 
-/// A group that is gone is no error.
+/// Freezes or thaws a cgroup. A missing cgroup is not an error.
 pub fn set(freezer_file: &Path, is_frozen: bool) -> io::Result<()> {
     let words = if freezer_file.ends_with(FIRST) {
         ["THAWED", "FROZEN"]
@@ -124,7 +123,7 @@ fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
     results.into_iter().collect()
 }
 
-/// Thaws what the note names, and removes the note. The agent also calls this when it starts.
+/// Thaws the cgroups listed in the marker file, and removes the file. The agent also calls this at startup.
 pub fn thaw_noted(run_dir: &Path) {
     let note = run_dir.join(NOTE);
     let thawed = if_found(fs::read_to_string(&note)).and_then(|text| match text {
@@ -146,7 +145,7 @@ impl Drop for ThawOnDrop<'_> {
     }
 }
 
-/// Makes the freezes of one node, one at a time.
+/// Serializes the freezes on one node.
 pub struct Freezer {
     run_dir: PathBuf,
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -252,6 +251,6 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
     if let Some(error) = failure {
         drop(writeln!(io::stdout(), "{error}"));
     }
-    // A return would wait for the thread that reads the input.
+    // Returning would wait for the thread that reads stdin.
     std::process::exit(i32::from(!(is_in_time && is_thawed)))
 }

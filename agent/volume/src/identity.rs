@@ -33,7 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the size of a report.
 const MAX_MARKERS: usize = 1024;
 
-/// The outside world of [`report_loop`].
+/// The I/O operations of [`report_loop`].
 #[async_trait]
 trait Host: Sync {
     async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError>;
@@ -89,7 +89,7 @@ async fn report_loop(
     loop {
         let now = desired.borrow_and_update().clone();
         let trigger = Trigger::of(&now, &statuses.borrow_and_update());
-        // The items from the ledger may be out of date, so only the managers' items count.
+        // Cached assignments may be out of date, so only assignments from the managers count.
         let delay = match now.complete {
             true => report(host, &now.items, &mut sent).await.unwrap_or_else(|error| {
                 tracing::debug!(error = error.text, "cannot report the node's volumes");
@@ -140,7 +140,7 @@ struct Node {
 }
 
 impl Node {
-    /// Also marks data that a move or a restore has put in place. No task may come to do that.
+    /// Returns the volume's state. Also marks data that a move or a restore has installed, because no task may start that would do so.
     async fn state(&self, item: &VolumeItem) -> Result<VolumeState, VolumeError> {
         let name = &item.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {

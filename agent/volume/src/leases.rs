@@ -68,7 +68,7 @@ impl supervisor::Host for Node<'_> {
     }
 }
 
-/// Until the managers have been heard, the config on disk stays as it is.
+/// Updates the watchdog's config. The leases on disk stay unchanged until the managers have sent complete assignments.
 async fn update_config(
     context: &NodeContext,
     files: &Files,

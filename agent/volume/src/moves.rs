@@ -5,8 +5,7 @@
 //! which uses `link.rs` and `listener.rs` for connections, `store.rs` for the data's paths, and the crate `skep-volume` for the copy itself.
 //! `inventory.rs` measures volumes.
 //!
-//! An agent keeps nothing of a move in memory that it cannot find out again. After a restart, it goes on from the phase in its items
-//! and from the files on its disk.
+//! An agent keeps no state of a move that it cannot reconstruct. After a restart, it resumes from the phase in its assignments and from the files on its disk.
 
 mod host;
 mod source;
@@ -30,7 +29,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
     let mut tasks = TaskSet::default();
     loop {
         let now = desired.borrow_and_update().clone();
-        // The items from the ledger may show a phase that is long over, so only the managers' items count.
+        // Cached assignments may show a phase that is long over, so only those from the managers count.
         if now.complete {
             tasks.follow(&now.items.moves, |item| {
                 run_move(Store::new(&context), context.clone(), listener.clone(), item)

@@ -1,9 +1,8 @@
-//! Asynchronous replication of volumes to standby nodes. The leader decides which copies exist (`swarm/src/core/volume_replication.rs`). This file runs that
-//! decision on the leader, starts one async task for each copy of this node, and removes the copies that the swarm has dropped.
+//! Asynchronous replication of volumes to standby nodes. The leader decides which replications exist (`swarm/src/core/volume_replication.rs`). This file runs that planner on the leader, starts one async task for each replication of this node, and removes the standbys that the swarm has dropped.
 //!
-//! - `source.rs` decides when the source makes a round and when it connects again. `rounds.rs` makes one round, with the freeze.
-//! - `standby.rs` receives a copy, and sends a recovery point back for a restore. `store.rs` knows where the copies are on the disk.
-//! - `requests.rs` answers the `skep volume` commands. A fail-over is a move (`moves/`), and `leases.rs` makes an automatic one safe.
+//! - `source.rs` decides when the source runs a round and when it reconnects. `rounds.rs` runs one round, with the freeze.
+//! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the standbys on disk.
+//! - `requests.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs` makes an automatic one safe.
 
 pub mod requests;
 pub mod rounds;
@@ -34,7 +33,7 @@ use crate::transport::listener::Listener;
 use rounds::Rounds;
 use store::StandbyStore;
 
-/// The leader's shortest pause between two plans. In a large swarm, the pause is this many times as long as a plan takes.
+/// The minimum interval between the leader's plans. In a large swarm, the interval is `BACKOFF_FACTOR` times the duration of a plan.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF_FACTOR: u32 = 50;
 const SWEEP: Duration = Duration::from_secs(3600);
@@ -85,8 +84,7 @@ fn generation_of(items: &Items) -> u64 {
     items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
-/// Runs `start` for each copy, with the swarm's generation. Runs `sweep` regularly, and with the ids of the
-/// copies that the managers have dropped.
+/// Runs `start` for each replication, with the swarm's generation. Runs `sweep` periodically, and with the ids of the replications that the managers have dropped.
 async fn reconcile<C, S>(
     mut desired: watch::Receiver<Desired>,
     start: impl Fn(u64, watch::Receiver<ReplicationItem>) -> C,
@@ -101,11 +99,11 @@ async fn reconcile<C, S>(
     let mut generation = None;
     loop {
         let now = desired.borrow_and_update().clone();
-        // The items from the ledger may name a copy that has taken over long ago, so only the managers' items count.
+        // Cached assignments may name a standby that took over long ago, so only assignments from the managers count.
         if now.complete {
             let new = generation_of(&now.items);
             let gone = tasks.follow(&now.items.replications, |item| start(new, item));
-            // Managers that were restored from a backup have not dropped the copies that they lack.
+            // If the managers were restored from a backup, a missing replication does not count as dropped.
             let gone = if generation.replace(new) == Some(new) {
                 gone
             } else {

@@ -6,7 +6,7 @@ use skep_host::causes::chain;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The pause after a report that did not reach the managers.
+/// Delay before a report that did not reach the managers is retried.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Sends the newest status until the managers have it, and again after each change.

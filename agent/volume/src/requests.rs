@@ -27,7 +27,7 @@ use crate::identity::requests as choices;
 use crate::identity::requests::Choose;
 use crate::replication;
 
-/// A repository, as the user has named it.
+/// A repository, as specified by the user.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct RepositoryConfig {
     pub location: String,
@@ -39,7 +39,7 @@ pub struct RepositoryConfig {
     pub roots: String,
 }
 
-/// Each comment names the response.
+/// The comment of each variant describes its response.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     /// [`RepositoryInfo`], if there is one.
@@ -95,7 +95,7 @@ pub struct RepositoryInfo {
     pub is_password_confirmed: bool,
 }
 
-/// Says whether a location holds a repository, and whose it is.
+/// Whether a location holds a repository, and whether it is this swarm's.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub enum Found {
     Nothing,
@@ -103,7 +103,7 @@ pub enum Found {
     OtherRepository,
 }
 
-/// Where a volume is, and what belongs to it.
+/// A volume's node, consistency group and services.
 #[derive(Serialize, Deserialize)]
 pub struct Site {
     pub swarm: String,
@@ -125,7 +125,7 @@ pub struct JobRow {
     pub volumes: Vec<String>,
     /// In Unix seconds.
     pub created_at: i64,
-    /// `waiting`, or the word of a [`VolumeJobPhase`].
+    /// `waiting`, or the name of a [`VolumeJobPhase`].
     pub phase: String,
     pub is_open: bool,
     #[serde(flatten)]
@@ -133,9 +133,9 @@ pub struct JobRow {
 }
 
 /// # Errors
-/// The text is for users.
+/// The request failed. The error's text is meant for users.
 pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> anyhow::Result<Value> {
-    // An error of the parser could quote a secret.
+    // Discard the parser's error, because it could quote a secret.
     let request =
         serde_json::from_value(request).map_err(|_| anyhow!("the agent does not understand the request"))?;
     let state = manager.state().borrow().clone();
@@ -296,7 +296,7 @@ fn checked(schedule: String) -> anyhow::Result<String> {
     Ok(schedule)
 }
 
-/// The place with the swarm's present key.
+/// Combines the repository config with the swarm's current master key.
 fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryItem {
     let master_key = state
         .backup_repository

@@ -4,15 +4,15 @@ use std::fmt;
 
 use gotatun::x25519::{PublicKey, StaticSecret};
 
-/// 32 bytes of a key.
+/// The raw bytes of a key.
 pub type Bytes = [u8; 32];
 
-/// A private key. It is never shown.
+/// A private key. `Debug` never prints it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PrivateKey(Bytes);
 
 impl PrivateKey {
-    /// Key of these bytes, with the fixed bits set (RFC 7748, section 5), as devices show it.
+    /// Creates a key from these bytes, clamped (RFC 7748, section 5) so that it equals the key that devices report.
     pub fn new(mut bytes: Bytes) -> Self {
         bytes[0] &= 248;
         bytes[31] = (bytes[31] & 127) | 64;

@@ -1,5 +1,4 @@
-//! Builds the API's answers: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node is not a swarm manager".
-//! Also reads request bodies up to a size limit. `api/core/unbuilt.rs` lists the features that are "not supported by Skep yet".
+//! Builds the API's responses: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node is not a swarm manager". Also reads request bodies up to a size limit. `api/core/unbuilt.rs` lists the features that are "not supported by Skep yet".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub type Answer = Result<Response<Body>, ApiError>;
 
-/// A JSON body that is read whole may have this many bytes; streams (build contexts, archives) have no limit.
+/// The max size of a buffered JSON body, in bytes. Streams (build contexts, archives) have no limit.
 const JSON_LIMIT: usize = 16 << 20;
 
 pub fn empty_body() -> Body {
@@ -44,7 +43,7 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
         .boxed_unsync()
 }
 
-/// A body that lasts until the channel closes.
+/// A streaming body that ends when the channel closes.
 pub fn channel_body(pieces: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
     StreamBody::new(ReceiverStream::new(pieces).map_ok(Frame::data)).boxed_unsync()
 }
@@ -68,7 +67,7 @@ pub fn internal(message: impl Into<String>) -> ApiError {
     fail(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 
-/// Swarm has it, Skep does not build it yet.
+/// The error for a Swarm feature that Skep does not implement yet.
 pub fn not_built(feature: &str) -> ApiError {
     fail(
         StatusCode::NOT_IMPLEMENTED,
@@ -76,7 +75,7 @@ pub fn not_built(feature: &str) -> ApiError {
     )
 }
 
-/// An error as the control API of Swarm words it: scripts match the prefix.
+/// Formats an error like Swarm's control API does, because scripts match on the prefix.
 pub fn rpc_error(code: Code, message: &str) -> ApiError {
     // moby daemon/server/httpstatus/status.go
     let status = match code {
@@ -119,8 +118,7 @@ impl From<ControlError> for ApiError {
 pub const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 const PREPARED: &str = "Manager is being prepared or has trouble connecting to the cluster.";
 
-/// The manager of this node, or the reason why swarm paths are not answered here (moby daemon/cluster/cluster.go
-/// errNoManager).
+/// Returns this node's manager, or the reason why this node cannot serve swarm routes (moby daemon/cluster/cluster.go errNoManager).
 pub fn manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
     let reason = match membership {
         Membership::Manager(_, manager) => return Ok(manager),
@@ -148,8 +146,7 @@ impl From<FindError> for ApiError {
     }
 }
 
-/// Looks an object up in the local state; one that is not there is looked for once more after this manager has caught
-/// up with the leader: it may have been made through another manager a moment ago.
+/// Looks up an object in the local state. On a miss, waits until this manager has caught up with the leader and retries once, because the object may have just been created through another manager.
 pub async fn look_up<T>(
     manager: &Manager,
     find: impl Fn(&ClusterState) -> Result<&Arc<T>, FindError>,
@@ -164,12 +161,12 @@ pub async fn look_up<T>(
     Ok((state, found))
 }
 
-/// The filters of a list call; a key that is not `known` is refused.
+/// Parses the filters of a list request. Rejects keys that are not in `known`.
 pub fn filters(query: &Query, known: &[&str]) -> Result<Filters, ApiError> {
     Filters::parse(query.get("filters"), known).map_err(|error| bad_request(error.to_string()))
 }
 
-/// The version index of an update, which moby words with Go's own error text.
+/// Parses the version index of an update. The error has Go's text, as in moby.
 pub fn version_index(query: &Query, kind: &str) -> Result<u64, ApiError> {
     let text = query.get("version");
     text.parse().map_err(|_| {
@@ -187,7 +184,7 @@ pub fn version_index(query: &Query, kind: &str) -> Result<u64, ApiError> {
 
 pub fn json(status: StatusCode, value: &impl Serialize) -> Answer {
     let bytes =
-        serde_json::to_vec(value).map_err(|error| internal(format!("encoding the answer: {error}")))?;
+        serde_json::to_vec(value).map_err(|error| internal(format!("encoding the response: {error}")))?;
     Ok(typed(status, "application/json", full_body(bytes)))
 }
 
@@ -203,11 +200,11 @@ pub fn ok(value: &impl Serialize) -> Answer {
     json(StatusCode::OK, value)
 }
 
-/// Answers with a JSON array. Encodes one item at a time, so that a long list is not in memory twice.
+/// Responds with a JSON array. Encodes one item at a time, so that a long list is not in memory twice.
 pub fn list_of(items: impl Iterator<Item = impl Serialize>) -> Answer {
     let mut bytes = Vec::new();
     serde::Serializer::collect_seq(&mut serde_json::Serializer::new(&mut bytes), items)
-        .map_err(|error| internal(format!("encoding the answer: {error}")))?;
+        .map_err(|error| internal(format!("encoding the response: {error}")))?;
     Ok(typed(StatusCode::OK, "application/json", full_body(bytes)))
 }
 
@@ -255,7 +252,7 @@ pub fn decode<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     json::read(value).map_err(|error| bad_request(error.to_string()))
 }
 
-/// A query value that moby reads by Go's ParseBool; absent is false.
+/// Parses a query value like Go's ParseBool, as moby does. A missing value is false.
 pub fn bool_value(query: &Query, key: &str) -> Result<bool, ApiError> {
     match query.get(key) {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),

@@ -2,8 +2,7 @@
 //! gets its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
 //! swarm starts a new one.
 //!
-//! The Engine answers these requests. If the container belongs to a task on another node, that node's Engine answers (`visits.rs`).
-//! Answers show the swarm's networks instead of the local Docker networks that represent them.
+//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine does (`visits.rs`). Responses show the swarm's networks instead of the local Docker networks that represent them.
 
 pub mod default_route;
 mod is_task;
@@ -33,7 +32,7 @@ pub async fn answer(api: &Api, method: &str, segments: &[&str], mut call: Call, 
     let [_, reference, action @ ..] = segments else {
         return pass(api, call).await;
     };
-    // A manager that asks for a client of its own has found the container already.
+    // A manager that forwards a client's request has already located the container.
     let is_found = matches!(call.request.extensions().get(), Some(Caller::Manager(_)));
     let place = match is_found {
         true => Place::Here(None),
@@ -71,8 +70,7 @@ async fn here(api: &Api, method: &str, segments: &[&str], call: Call, query: &Qu
     }
 }
 
-/// A task's container that stops has ended, and the swarm starts another. Its address may be another's by the time at which the Engine
-/// would start it again.
+/// Only stops a task's container: the task then ends, and the swarm starts another. A real restart could reuse an address that has been reassigned in the meantime.
 async fn restart(api: &Api, reference: &str, mut call: Call) -> Answer {
     let (status, container) = api.engine.container(reference).await?;
     if status == StatusCode::OK && container["Config"]["Labels"][TASK_LABEL].is_string() {
@@ -86,14 +84,14 @@ async fn create(api: &Api, mut call: Call, query: &Query) -> Answer {
     let mut body = serde_json::from_slice::<Value>(&bytes).ok();
     body.iter_mut().for_each(container::spell_create);
     let Some(mut body) = body.filter(container::is_create_body) else {
-        // The Engine words what is wrong with it.
+        // Let the Engine report what is wrong with the body.
         return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
     };
     labels::check_json(api, Scope::PlainContainer, &body)?;
     if container::redirect_socket(&mut body, &api.daemon.sockets()) {
         tracing::info!(
             container = query.get("name"),
-            "the container gets another socket than it asked for; label skep.docker-socket=engine is for the Engine's"
+            "the container gets a different socket than it requested; set the label skep.docker-socket=engine to mount the Engine's"
         );
     }
     let names = container::names(query.get("name"), &body);
@@ -144,14 +142,13 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
         return Err(bad_request(reason));
     }
     let is_old = engine < SEVERAL_ENDPOINTS;
-    // On an overlay the address makes the MAC address.
+    // On an overlay, the MAC address is derived from the IP address.
     if is_old && of_mode.clone().next().is_none() {
         older::move_mac_address(&mut body);
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
-        // Newer Engines look up `NetworkMode` at every connect, and a twin gets a new id when the node creates it again. Older Engines
-        // need the id, because they allow two networks with the same name.
+        // Newer Engines look up `NetworkMode` at every connect, and a local network gets a new id when the node recreates it. Older Engines need the id, because they allow two networks with the same name.
         if !is_old && let Some(attachment) = of_mode.clone().next() {
             body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
         }
@@ -189,8 +186,7 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
     json_answer(StatusCode::CREATED, &answer)
 }
 
-/// Connects a new container to the networks that an old Engine did not accept when it was created, and tells the
-/// swarm which container has the attachments.
+/// Connects a new container to the networks that an old Engine did not accept at creation, and reports to the swarm which container owns the attachments.
 async fn settle(
     api: &Api,
     id: &str,
@@ -221,8 +217,7 @@ async fn settle(
     Ok(())
 }
 
-/// The overlay that a reference in a container's body means, as `attach` takes it. On a worker a network that neither
-/// the Engine nor this node knows may be one of the swarm's: the answer is then the reference itself.
+/// Resolves a network reference in a container's body to an overlay, in the form that `attach` takes. On a worker, a network unknown to both the Engine and this node may still belong to the swarm, so the reference is returned unchanged.
 pub async fn overlay_of(api: &Api, reference: &str) -> Result<Option<String>, ApiError> {
     if container::is_predefined(reference) {
         return Ok(None);
@@ -247,7 +242,7 @@ pub async fn overlay_of(api: &Api, reference: &str) -> Result<Option<String>, Ap
     }
 }
 
-/// Asks the swarm for an attachment to an overlay. `None`: the swarm has no such network, so the Engine shall say so.
+/// Requests an attachment to an overlay from the swarm. Returns `None` if the swarm has no such network; the Engine then reports the error.
 pub async fn attach(api: &Api, wish: Wish, names: &[String]) -> Result<Option<NewAttachment>, ApiError> {
     let shown = {
         let known = twins(api.daemon.as_ref());
@@ -290,7 +285,7 @@ pub async fn attach(api: &Api, wish: Wish, names: &[String]) -> Result<Option<Ne
     }
 }
 
-/// Gives back the attachments of a container that was not created. If that fails, the agent does it later.
+/// Releases the attachments of a container that was not created. If that fails, the agent does it later.
 pub async fn give_back(api: &Api, attachments: &[NewAttachment]) {
     for attachment in attachments {
         give_back_one(api, &attachment.id).await;
@@ -299,7 +294,7 @@ pub async fn give_back(api: &Api, attachments: &[NewAttachment]) {
 
 async fn give_back_one(api: &Api, attachment: &str) {
     if let Err(error) = api.daemon.detach(attachment).await {
-        tracing::warn!(error = %chain(&error), attachment, "cannot give back an attachment to a network");
+        tracing::warn!(error = %chain(&error), attachment, "cannot release a network attachment");
     }
 }
 
@@ -312,7 +307,7 @@ pub fn is_attached(api: &Api, container_id: &str, network_id: &str) -> bool {
     })
 }
 
-/// Gives back a container's attachments to one network, or to all.
+/// Releases a container's attachments to one network, or to all.
 pub async fn detach(api: &Api, container_id: &str, network_id: Option<&str>) {
     for attachment in api.daemon.items().attachments.values() {
         let network = &attachment.network.network_id;

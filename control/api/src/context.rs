@@ -14,7 +14,6 @@ use crate::measures::cache::Measures;
 use crate::visits::Execs;
 use crate::watch::shown::Watch;
 
-/// What every request handler sees.
 pub struct Api {
     pub daemon: Arc<dyn NodeDaemon>,
     pub engine: Engine,
@@ -26,7 +25,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// This node's manager, and a state with every write that any manager has answered. Fails without a manager or a leader.
+    /// Returns this node's manager, and a state that includes every write acknowledged by any manager. Fails without a manager or a leader.
     pub async fn fresh_state(&self) -> Result<(Arc<Manager>, Arc<ClusterState>), ApiError> {
         let manager = manager(self.daemon.membership())?;
         manager.barrier().await?;

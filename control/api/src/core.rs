@@ -1,5 +1,4 @@
-//! Pure functions of the API. `api/core/shape/` builds the answers, `unbuilt.rs` refuses features that Skep does not have yet, and
-//! `version.rs` decides which API versions are accepted.
+//! Pure functions of the API. `api/core/shape/` builds the responses, `unbuilt.rs` rejects features that Skep does not have yet, and `version.rs` decides which API versions are accepted.
 
 pub mod change;
 pub mod container;

@@ -53,7 +53,7 @@ fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timest
     }
 }
 
-/// Times as people in the schedule's zone read them.
+/// Formats times in the schedule's time zone.
 fn run(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
         _ if at == 0 => None,
@@ -94,7 +94,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
     let concurrency = match settings.concurrency {
         _ if replace => Concurrency::Replace,
         Concurrency::Allow => Concurrency::Allow,
-        // Somebody who asks for a run may not know of the other.
+        // The user may not know that another run is in progress.
         Concurrency::Forbid | Concurrency::Replace => Concurrency::Forbid,
     };
     let run = RunService {
@@ -110,7 +110,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
     })
 }
 
-/// `POST /skep/cron`. Answers as `GET`.
+/// `POST /skep/cron`. Responds like `GET`.
 pub async fn switch(api: &Api, body: Incoming) -> Answer {
     let switch: CronConfig = read_own_json(body).await?;
     let adopts = switch.reads_swarm_cronjob.then(|| "on".to_string());

@@ -18,20 +18,20 @@ use skep_orchestrator::sockets::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 
-/// What this node is in a swarm, seen from its API.
+/// This node's swarm membership, as the API sees it.
 #[derive(Clone)]
 pub enum Membership {
-    /// In no swarm.
+    /// Not in a swarm.
     Inactive,
-    /// Joining goes on in the background.
+    /// A join is in progress in the background.
     Pending {
         error: String,
     },
-    /// What this node stored of a swarm is not whole, or a change of its membership was cut short.
+    /// The stored swarm data is incomplete, or a membership change was interrupted.
     Broken {
         error: String,
     },
-    /// What this manager stored is locked: it needs the unlock key.
+    /// This manager's stored data is locked, and needs the unlock key.
     Locked {
         node_id: String,
     },
@@ -39,7 +39,7 @@ pub enum Membership {
     Manager(Member, Arc<Manager>),
 }
 
-/// Who this node is.
+/// This node's identity in the swarm.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub node_id: String,
@@ -50,7 +50,7 @@ pub struct Member {
     pub managers: Vec<(String, String)>,
 }
 
-/// `POST /swarm/init`, as moby api/types/swarm InitRequest has it.
+/// `POST /swarm/init`; see moby api/types/swarm InitRequest.
 #[derive(Clone, Debug)]
 pub struct InitRequest {
     pub listen_addr: String,
@@ -63,7 +63,7 @@ pub struct InitRequest {
     pub subnet_size: u32,
     pub availability: Availability,
     pub spec: ClusterSpec,
-    /// A manager goes on as the only one of its swarm, with all that it knows.
+    /// Makes this manager the only one of its swarm, and keeps its state.
     pub force_new_cluster: bool,
 }
 
@@ -95,7 +95,7 @@ pub struct Addresses {
     pub sources: Option<String>,
 }
 
-/// A port of this node that leads to a container on an overlay network.
+/// A port of this node that is mapped to a container on an overlay network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
     /// `tcp` or `udp`.
@@ -111,44 +111,42 @@ pub struct GrantedAttachment {
     /// Without prefix lengths.
     pub addresses: Addresses,
     pub network: NetworkItem,
-    /// Id of the node-local twin network in the Engine; it exists when this is returned.
+    /// The Engine's id of the local network, which exists by the time this is returned.
     pub engine_network_id: String,
 }
 
 #[async_trait]
 pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
-    /// Waits until a node that starts knows what it is, and its manager runs if it is one. Not for long, and not when the
-    /// start is long past.
+    /// Waits until a starting node knows its membership and, on a manager, until the manager runs. The wait is bounded, and skipped if the node started long ago.
     async fn started(&self);
-    /// Waits until no init, join, leave or unlock of this node is under way.
+    /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn settled(&self);
-    /// Waits until this node's manager is another than `known`, or there is none any more.
+    /// Waits until this node's manager differs from `known`, and returns the new one, if any.
     async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has kept what it stored as a manager, and could go on with it ([`skep_manager::state_dir::take_back`]).
+    /// Whether this worker has retained its store from when it was a manager, and could resume from it ([`crate::state_dir::take_back`]).
     fn has_kept_store(&self) -> bool;
-    /// Answers the node id.
+    /// Returns the node id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError>;
     async fn leave(&self, force: bool) -> Result<(), ApiError>;
-    /// Opens what a locked manager stored; 401 for another key.
+    /// Unlocks a locked manager's data. Fails with 401 for a wrong key.
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError>;
-    /// Makes this node the only manager of the swarm in `backup`. Answers the manager's `host:port`.
+    /// Makes this node the only manager of the swarm in `backup`. Returns the manager's `host:port`.
     async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError>;
-    /// Tells this node where a manager is now. Answers the manager's `host:port`.
+    /// Gives this node a manager's current address. Returns the manager's `host:port`.
     async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError>;
     /// What is wrong with this node's network, for `docker info`.
     fn warnings(&self) -> Vec<String>;
-    /// The items this node works by (also what a worker knows of its networks).
+    /// This node's current assignments. They are also all that a worker knows about its networks.
     fn items(&self) -> Arc<Items>;
     /// The ports that containers on overlays publish on this node, by the Engine's endpoint id.
     fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
         BTreeMap::new()
     }
-    /// Engine network id -> swarm network id of every node-local twin network.
+    /// Maps the Engine id of each local network to its swarm network id.
     fn twins(&self) -> Arc<BTreeMap<String, String>>;
-    /// Reserves an address on an attachable network (id or name) for a container about to be created, and makes the
-    /// twin network exist. `wished` is a fixed address or empty.
+    /// Reserves an address on an attachable network (id or name) for a container about to be created, and ensures that the local network exists. `wished` holds static addresses, or is empty.
     async fn attach(
         &self,
         network: &str,
@@ -156,13 +154,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
         links: BTreeMap<String, String>,
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError>;
-    /// Tells which container the reservation became.
+    /// Binds a reservation to the container that was created.
     async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError>;
-    /// Gives a reservation back (the create failed).
+    /// Releases a reservation, for example after a failed create.
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError>;
     /// Connects to a port inside the container of a task of this node.
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
-    /// What containers get that mount Docker's socket.
+    /// The sockets given to containers that mount Docker's socket.
     fn sockets(&self) -> Sockets;
     /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows these options.
     fn check_route_label(&self, _key: &str) -> Result<(), String> {
@@ -188,14 +186,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn inventory(&self, _names: &str) -> Option<InventoryResponse> {
         None
     }
-    /// The body of `GET /skep/<path>`, which the `skep` command reads; `None` = no such page. Served at every API
-    /// version and without one; nothing of it goes to the Engine.
+    /// The body of `GET /skep/<path>`, which the `skep` command reads. `None` if there is no such endpoint. Served with any API version prefix or none, and never forwarded to the Engine.
     async fn page(&self, path: &str) -> Option<serde_json::Value>;
-    /// Who talks to whom on this node, for as long as the receiver lives.
+    /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
-    /// Does what `POST /skep/<path>` asks of this node, with what to answer; `None` = no such thing.
+    /// Handles `POST /skep/<path>` on this node, and returns the response body. `None` if there is no such endpoint.
     async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
-    /// Answers `POST /skep/backups`, which the commands for backups of volumes send to a manager.
+    /// Handles `POST /skep/backups`, which the volume backup commands send to a manager.
     async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
         Err(ApiError {
             status: 404,

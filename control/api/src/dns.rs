@@ -18,9 +18,8 @@ use crate::io::engine::read_from_node;
 use crate::swarm::set_labels;
 use crate::{Api, visits};
 
-/// What a node says of its ports of DNS.
+/// The endpoint where a node reports the state of its DNS ports.
 const PAGE: &str = "dns/answering";
-/// A node that takes longer has not answered.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
@@ -32,7 +31,7 @@ pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
     }
 }
 
-/// `GET /skep/dns/zones`: the zones, and for each node where it answers for them, or why it does not.
+/// `GET /skep/dns/zones`: the zones, and for each node the addresses where it serves them, or why it does not.
 async fn list(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let zones = zones(&state);
@@ -95,7 +94,7 @@ async fn remove(api: &Api, name: &str) -> Answer {
     })
 }
 
-/// All nodes that are not down, by name; the error is for users.
+/// Queries all nodes that are not down. The results are sorted by node name, and the errors are shown to users.
 async fn ask_all<'a>(api: &Api, state: &'a ClusterState) -> Vec<(&'a Node, Result<Answering, String>)> {
     let nodes = state.ready_nodes();
     let asked = nodes.map(|node| async move {

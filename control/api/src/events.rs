@@ -28,12 +28,10 @@ use crate::networks::overlays::twins;
 use crate::pass::{Call, pass_with, stream as pass_stream};
 use log::Span;
 
-/// Lines that wait for a slow client. When it is full the Engine's stream waits; a client that misses more than
-/// [`log::HISTORY`] of the swarm's events is cut off, so that it reads them anew.
+/// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.
 const PENDING: usize = 64;
-/// Before a manager that found no leader is asked again.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
-/// Longest line of the Engine that is read.
+/// The max size of a line from the Engine, in bytes.
 const LINE_LIMIT: usize = 4 << 20;
 
 const FILTERS: [&str; 15] = [
@@ -77,7 +75,7 @@ pub async fn watch(api: Arc<Api>) {
 }
 
 async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
-    // One that was just started first learns again what it knew.
+    // A manager that has just started must first catch up with the log.
     while manager.barrier().await.is_err() {
         tokio::time::sleep(NO_LEADER_PAUSE).await;
     }
@@ -90,7 +88,7 @@ async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
         }
         seen = state;
     }
-    // It has ended, and another one or none will take its place.
+    // This manager has stopped. The caller notices that and drops this future.
     std::future::pending().await
 }
 
@@ -99,7 +97,7 @@ pub(super) fn now() -> Timestamp {
     Timestamp::try_from(now).unwrap_or(Timestamp::MAX)
 }
 
-/// Answers `/events`. The Engine's stream decides when it ends (`until`).
+/// Serves `/events`. The response ends when the Engine's stream does (`until`).
 pub async fn stream(api: &Arc<Api>, mut call: Call, query: &Query) -> Answer {
     let filters = filters(query, &FILTERS)?;
     let time = |key: &str| match query.get(key) {
@@ -193,7 +191,7 @@ fn line(event: &Event) -> Bytes {
     Bytes::from(text)
 }
 
-/// Takes the whole lines off `rest`, with ids of twin networks replaced and the twins' own life left out.
+/// Takes the complete lines from `rest`. Replaces the ids of local networks, and drops their create and remove events.
 fn engine_lines(api: &Api, rest: &mut Vec<u8>) -> Bytes {
     let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else {
         return Bytes::new();

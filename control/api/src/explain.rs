@@ -9,7 +9,7 @@ use crate::answer::{Answer, fail, ok};
 use crate::core::find;
 use crate::events::now;
 
-/// A service by name or id; a task by id, by its container's name, or as `web.3`.
+/// `reference` is a service's name or id, or a task's id, container name or slot name such as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let told = if let Ok(service) = find::service(&state, reference) {
@@ -26,7 +26,7 @@ pub async fn show(api: &Api, reference: &str) -> Answer {
     ok(&told)
 }
 
-/// The task that stands in `SERVICE.SLOT` now.
+/// The current task of `SERVICE.SLOT`.
 fn in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task> {
     let (name, slot) = reference.rsplit_once('.')?;
     let slot: u64 = slot.parse().ok()?;

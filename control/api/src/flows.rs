@@ -1,5 +1,4 @@
-//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows` streams the flows of all
-//! nodes. Decides when to retry a node that does not answer, and detects readers that have silently disconnected.
+//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows` streams the flows of all nodes. Decides when to retry a node that does not respond, and detects readers that have silently disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,18 +17,18 @@ use crate::answer::{Answer, BoxError, channel_body, manager, typed};
 use crate::daemon::ApiError;
 use crate::{Api, visits};
 
-/// Batches of lines that wait for a slow reader. When there is no room for more, it misses some.
+/// The number of line batches buffered for a slow reader. Further batches are dropped.
 const PENDING: usize = 64;
-/// An empty line in each of these: who cannot be written to has gone.
+/// How often an empty line is sent. A failed write reveals that the reader has disconnected.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 /// How soon a new node is noticed.
 const LOOK: Duration = Duration::from_secs(1);
-/// Before a node is asked again that did not answer, or stopped.
+/// The delay before retrying a node that did not respond, or whose stream ended.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Longest line of another node that is read, in bytes.
+/// The max size of a line from another node, in bytes.
 const LINE_LIMIT: usize = 1 << 16;
 
-/// Whole lines, each a [`Flow`] as JSON. When it is dropped, nobody watches for it any more.
+/// Complete lines, each a [`Flow`] as JSON. Dropping the receiver ends the subscription.
 pub type Lines = mpsc::Receiver<Bytes>;
 
 /// `GET /skep/flow`
@@ -45,7 +44,7 @@ pub async fn show(api: &Arc<Api>) -> Answer {
     Ok(stream(api, all(api)?))
 }
 
-/// Those of all nodes, also of nodes that come later. One that goes away ends nothing.
+/// Subscribes to the flows of all nodes, including nodes that join later. The stream continues when a node goes away.
 pub fn all(api: &Arc<Api>) -> Result<Lines, ApiError> {
     manager(api.daemon.membership())?;
     let (sender, lines) = mpsc::channel(PENDING);
@@ -76,7 +75,7 @@ fn stream(api: &Api, mut lines: Lines) -> Response<crate::answer::Body> {
     typed(StatusCode::OK, "application/x-ndjson", channel_body(frames))
 }
 
-/// Makes lines of this node's flows until it has no more, or the reader is gone.
+/// Encodes this node's flows as lines, until they end or the reader disconnects.
 async fn write(mut flows: broadcast::Receiver<Arc<Vec<Flow>>>, sender: mpsc::Sender<Bytes>) {
     loop {
         let batch = tokio::select! {
@@ -107,14 +106,14 @@ fn lines_of(flows: &[Flow]) -> Bytes {
     Bytes::from(text)
 }
 
-/// These are samples: who reads too slowly misses some.
+/// Flows are samples, so a slow reader may miss some.
 fn put(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
     if !lines.is_empty() && sender.try_send(lines).is_err() {
         tracing::debug!("a reader of flows was too slow, or has gone");
     }
 }
 
-/// Reads those of each node that is ready, until the reader is gone.
+/// Reads the flows of every ready node, until the reader disconnects.
 async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
     let mut readers: BTreeMap<String, (Instant, AbortOnDropHandle<()>)> = BTreeMap::new();
     loop {
@@ -136,7 +135,7 @@ async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
     }
 }
 
-/// None once this node is no manager any more.
+/// Empty if this node is no longer a manager.
 fn ready_nodes(api: &Api) -> Vec<String> {
     let Ok(manager) = manager(api.daemon.membership()) else {
         return Vec::new();
@@ -156,7 +155,7 @@ async fn read(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
         read_other(&api, &node_id, &sender).await
     };
     if let Err(error) = ended {
-        tracing::debug!(error = %chain(&error), node_id, "a node does not tell who talks to whom");
+        tracing::debug!(error = %chain(&error), node_id, "cannot read the flows of a node");
     }
 }
 
@@ -176,7 +175,7 @@ async fn read_other(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> R
     Ok(())
 }
 
-/// Without the empty lines before them, which are signs of life.
+/// Strips leading empty lines, which are keepalives.
 fn whole_lines(mut lines: Bytes) -> Bytes {
     while lines.first() == Some(&b'\n') {
         lines.advance(1);

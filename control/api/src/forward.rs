@@ -14,14 +14,14 @@ use crate::core::visit::{container_of, forwarded};
 use crate::pass::{Call, bridge};
 use crate::visits::{self, Caller};
 
-/// Header of the answer: the task and its node, in words.
+/// The response header that names the task and its node, for display.
 const TASK: &str = "Skep-Task";
 
 pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: Call) -> Answer {
     let port = query.get("port").parse::<u16>();
     let port = port.ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| bad_request("port must be a number from 1 to 65535"))?;
-    // A manager has looked for the task already.
+    // A manager has already resolved the task.
     if let Some(Caller::Manager(_)) = call.request.extensions().get() {
         return here(api, reference, port, call).await;
     }

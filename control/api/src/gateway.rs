@@ -46,7 +46,7 @@ fn page(state: &ClusterState) -> Value {
     })
 }
 
-/// As the gateways of the nodes are told: see `ingress/src/feed.rs`.
+/// Uses the format in which the nodes' gateways receive a service: see `ingress/src/feed.rs`.
 fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
     let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();

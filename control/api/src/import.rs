@@ -9,11 +9,11 @@ use skep_model::{Change, Command};
 use crate::Api;
 use crate::answer::{Answer, bad_request, empty, read_bytes};
 
-/// The body is an encoded [`Command`], of which only the change counts.
+/// The body is an encoded [`Command`]. Only its change is used.
 pub async fn propose(api: &Api, mut body: Incoming) -> Answer {
     api.daemon.started().await;
     let command = Command::decode(read_bytes(&mut body).await?);
-    let command = command.map_err(|error| bad_request(format!("the body is no command: {error}")))?;
+    let command = command.map_err(|error| bad_request(format!("the body is not a command: {error}")))?;
     let Some(
         change @ (Change::CreateNetwork(_)
         | Change::CreatePayload(_)

@@ -96,7 +96,7 @@ fn words(networks: &[IpNet]) -> Vec<String> {
     }
 }
 
-/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Answers as `GET`.
+/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> Answer {
     let body: SetAllowList = read_own_json(body).await?;
     let networks = allow::parse(&body.allow).map_err(bad_request)?;

@@ -27,7 +27,7 @@ fn role(word: &str) -> Result<Role, ApiError> {
     }
 }
 
-/// When a token made now ends; 0 for never.
+/// The expiry time of a token created now, or 0 for never.
 fn end(expires: Option<&str>) -> Result<Timestamp, ApiError> {
     let Some(text) = expires else { return Ok(0) };
     match duration::parse(text) {
@@ -52,7 +52,7 @@ pub async fn list(api: &Api) -> Answer {
     ok(&shown.collect::<Vec<_>>())
 }
 
-/// Answers the token, which is stored nowhere, and the address to join by.
+/// Responds with the token, which is not stored anywhere, and the address to join.
 pub async fn create(api: &Api, body: Incoming) -> Answer {
     let new: CreateToken = read_own_json(body).await?;
     let (role, expires_at) = (role(&new.role)?, end(new.expires.as_deref())?);

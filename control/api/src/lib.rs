@@ -84,15 +84,14 @@ pub use route::is_about_the_swarm;
 pub use visits::Visit;
 pub use volumes::moves::MoveRequest;
 
-/// How long open requests may take to end at shutdown. Streams that follow something never end by themselves.
+/// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// The answer to a request that is still open after [`SHUTDOWN_GRACE`].
+/// The error for a request that is still open after [`SHUTDOWN_GRACE`].
 const CUT_OFF: &str = "Skep was stopped or restarted on this node before the request was finished";
 
-/// Serves the API on `listener` until `shutdown`; requests that are open then get a second to end, or else an error.
-/// `relay`: the socket where only `skep relay` connects, which tells whose connection it passes on. `engine_socket` is the Docker
-/// Engine's Unix socket: it need not answer, now or later. `visits` are connections from managers whose clients name a container of
-/// this node.
+/// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they fail.
+///
+/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards. `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `visits` yields reverse tunnels from managers whose clients address a container on this node.
 pub async fn serve(
     listener: UnixListener,
     relay: UnixListener,
@@ -147,18 +146,18 @@ async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
     match stream.read_u32().await {
         Ok(uid) => serve_connection(api, stream, Caller::Relayed(uid)).await,
         Err(error) => {
-            tracing::debug!(error = %chain(&error), "the relay did not say whose connection it has")
+            tracing::debug!(error = %chain(&error), "the relay did not send the client's uid")
         }
     }
 }
 
-/// How far a connection is with its latest request.
+/// The progress of a connection's latest request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// The first request has not been read yet.
     New,
     Asked,
-    /// The head of the answer is known. Its body may still be streaming.
+    /// The response head is ready. The body may still be streaming.
     Answered,
 }
 
@@ -186,7 +185,7 @@ where
         }
     });
     let connection = http1::Builder::new()
-        // As with Docker, an idle connection stays: clients keep theirs for the next request.
+        // As in Docker, idle connections stay open: clients reuse them for the next request.
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
@@ -194,7 +193,7 @@ where
     let stopping = async {
         shutdown.cancelled().await;
         let deadline = Instant::now() + SHUTDOWN_GRACE;
-        // hyper would close a new connection without an answer, though its request is on the way.
+        // hyper would close a new connection without a response, although its request is in flight.
         drop(timeout_at(deadline, stage.wait_for(|stage| *stage != Stage::New)).await);
         deadline
     };
@@ -219,7 +218,7 @@ fn log_end(ended: Result<(), hyper::Error>) {
     }
 }
 
-/// A change of the swarm runs to its end also when its client goes away: what is done by half helps nobody.
+/// Routes a request. A change to the swarm runs to completion even if the client disconnects, so that it is never left half done.
 async fn answer(api: Arc<Api>, request: Request<Incoming>) -> Answer {
     let is_change = route::is_change(request.method(), request.uri().path());
     let work = async move { route::answer(&api, request).await };

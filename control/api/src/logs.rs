@@ -25,9 +25,9 @@ use gather::{Gather, Selector};
 
 pub use source::container_log;
 
-/// Pieces that wait for a slow client, of all tasks together; the Engines' streams wait when it is full.
+/// The number of chunks buffered for a slow client, across all tasks. A full buffer blocks the Engines' streams.
 const PENDING: usize = 32;
-/// From here on framed logs have a content type of their own.
+/// The first version in which framed logs have their own content type.
 const MULTIPLEXED: ApiVersion = ApiVersion::v1(42);
 
 pub async fn service(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
@@ -73,7 +73,7 @@ fn stream(
     query: &Query,
 ) -> Answer {
     let Membership::Manager(member, manager) = api.daemon.membership() else {
-        // It was one a moment ago.
+        // This node was a manager a moment ago.
         return Err(ApiError::from(ControlError::Stopped));
     };
     let (sender, receiver) = mpsc::channel(PENDING);
@@ -99,7 +99,7 @@ fn stream(
     Ok(typed(StatusCode::OK, content_type, channel_body(receiver)))
 }
 
-/// What the Engines are asked with.
+/// The query to send to the Engines.
 fn engine_query(query: &Query) -> Query {
     let keys = [
         "follow",
@@ -117,7 +117,7 @@ fn engine_query(query: &Query) -> Query {
     asked
 }
 
-/// Until all logs have ended, the client has gone, or this node's manager or API stops, which the client is told.
+/// Runs until all logs have ended or the client disconnects. If this node's manager or API stops first, the client gets an error.
 async fn run(gather: Gather) {
     let gather = Arc::new(gather);
     let reading = async {

@@ -1,5 +1,4 @@
-//! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager asks each node, with a timeout. It caches the
-//! answers briefly, so that additional clients cause no additional requests.
+//! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager queries each node, with a timeout. It caches the responses briefly, so that additional clients cause no additional requests.
 
 pub mod cache;
 
@@ -19,11 +18,9 @@ use crate::io::engine::read_from_node;
 use crate::visits::{connect, page_by, page_of};
 use cache::All;
 
-/// How old an answer may be.
 const FRESH: Duration = Duration::from_secs(1);
 /// A node that takes longer is left out.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Nodes asked at a time.
 const AT_ONCE: usize = 64;
 const PAGE: &str = "/skep/measure";
 
@@ -32,7 +29,7 @@ pub async fn show(api: &Api) -> Answer {
     ok(&*all(api).await?)
 }
 
-/// Of all nodes that answer. Whoever comes while others wait gets the same.
+/// Returns the usage of all nodes that respond. Concurrent callers share one result.
 pub async fn all(api: &Api) -> Result<All, ApiError> {
     let manager = manager(api.daemon.membership())?;
     let mut last = api.measures.last.lock().await;
@@ -61,7 +58,7 @@ async fn one(api: &Api, node_id: &str) -> Option<Measure> {
     let idle = api.measures.take(node_id);
     let again = idle.is_some();
     match asked(api, node_id, idle).await {
-        // The node may have started anew since the last question.
+        // The node may have restarted since the last request.
         Err(_) if again => asked(api, node_id, None).await,
         answer => answer,
     }
@@ -71,10 +68,10 @@ async fn one(api: &Api, node_id: &str) -> Option<Measure> {
 
 fn silent(node_id: &str, error: &ApiError) {
     let error = &error.message;
-    tracing::debug!(error, node_id, "a node did not say what it measures");
+    tracing::debug!(error, node_id, "a node did not report its resource usage");
 }
 
-/// What another node measures, for whoever has no API. `None`: it did not answer.
+/// Fetches another node's resource usage, for callers without an `Api`. Returns `None` if the node did not respond.
 pub async fn measured_by(manager: &Manager, node_id: &str) -> Option<Measure> {
     let answer = async {
         let response = page_of(manager, node_id, PAGE).await?;

@@ -1,5 +1,4 @@
-//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/src/metrics.rs` serves the metrics, and
-//! answers the `GET` request for a node's own status.
+//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/src/metrics.rs` serves the metrics, and handles the `GET` request for a node's own status.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -10,7 +9,7 @@ use crate::Api;
 use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
 use crate::swarm::set_labels;
 
-/// Answers what nodes will say in a moment.
+/// Responds with the settings that the nodes are about to apply.
 pub async fn switch(api: &Api, body: Incoming) -> Answer {
     let SetMetrics {
         listen: address,

@@ -140,7 +140,7 @@ async fn create(api: &Api, call: Call) -> Answer {
     json_answer(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
 }
 
-/// A network of this node's Engine.
+/// Creates a network on this node's Engine.
 async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpec) -> Answer {
     let engine = api.engine.range().await?.newest;
     let checked = older::is_left_to_us(call.version, engine, older::ONE_NAME)
@@ -153,7 +153,7 @@ async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpe
     Ok(stream(pass_with(api, call, body).await?))
 }
 
-/// Texts of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
+/// The messages are those of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
 fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
         let message = "cannot downgrade network scope for overlay networks";
@@ -182,7 +182,7 @@ async fn swarm_has(manager: &Manager, name: &str) -> Result<bool, ApiError> {
         .is_some_and(|network| network.spec.name == name))
 }
 
-/// Whether the Engine has a network of that name that is no twin. While it is down nothing is known to clash.
+/// Whether the Engine has a network of that name that does not represent a swarm network. False while the Engine is down.
 async fn engine_has(api: &Api, name: &str) -> bool {
     let twins = api.daemon.twins();
     match api.engine.get("/networks").await {

@@ -25,22 +25,22 @@ use crate::{Api, labels};
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION: Duration = Duration::from_secs(15);
 
-/// A member of Raft, or one that left without being demoted. Not one that was promoted and does not run yet.
+/// Whether the node is a Raft member, or left without being demoted. False for a promoted node whose manager has not started yet.
 pub(super) fn is_manager(node: &Node) -> bool {
     node.raft_id != 0 && (!node.manager_address.is_empty() || node.state() == NodeState::Down)
 }
 
-/// One that left the swarm has no address as a manager any more.
+/// A node that left the swarm no longer has a manager address.
 fn is_reachable(manager: &Manager, node: &Node) -> bool {
     !node.manager_address.is_empty() && manager.reachable(node.raft_id)
 }
 
-/// Who asks about nodes.
+/// The kind of client that requests nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
-    /// The `docker` command, which prints any word as a manager's status.
+    /// The `docker` command, which prints any string as a manager's status.
     Cli,
-    /// A program, which may know only Swarm's three words.
+    /// A program, which may know only Swarm's three values.
     Program,
 }
 
@@ -145,7 +145,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
     empty(StatusCode::OK)
 }
 
-/// A node that was just demoted can be promoted as soon as it is no Raft member any more.
+/// Waits until a node that was just demoted has left Raft, so that it can be promoted again.
 async fn demoted(manager: &Manager, node_id: &str) {
     let mut state = manager.state();
     let is_done = |state: &Arc<ClusterState>| state.nodes.get(node_id).is_none_or(|node| node.raft_id == 0);

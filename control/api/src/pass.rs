@@ -17,18 +17,18 @@ use crate::core::version::{ApiVersion, for_engine};
 use crate::daemon::ApiError;
 use crate::io::engine::EngineError;
 
-/// A request with its target split up.
+/// A request with its target split into version, path and query.
 pub struct Call {
-    /// Prefix of the client, if it sent one.
+    /// The version prefix, if the client sent one.
     pub version: Option<ApiVersion>,
-    /// Without prefix, as the client encoded it.
+    /// The path without the version prefix, as the client encoded it.
     pub path: String,
     /// Undecoded, without `?`.
     pub query: String,
     pub request: Request<Incoming>,
 }
 
-/// Passes a request on unchanged but for the version prefix.
+/// Forwards a request to the Engine, unchanged except for the version prefix.
 pub async fn pass(api: &Api, call: Call) -> Answer {
     let target = target(api, call.version, &call.path, &call.query).await?;
     let (parts, body) = call.request.into_parts();
@@ -37,7 +37,7 @@ pub async fn pass(api: &Api, call: Call) -> Answer {
     Ok(answer_to(api, client, response))
 }
 
-/// A client's request as another server gets it, and the client's connection if the answer may upgrade it.
+/// Builds the upstream request from a client's request. Also returns the client's connection, if it can be upgraded.
 pub fn request_to(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, Option<OnUpgrade>) {
     let client = parts.extensions.remove::<OnUpgrade>();
     let wants_upgrade = parts.headers.contains_key(UPGRADE);
@@ -48,7 +48,7 @@ pub fn request_to(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, 
     (request, client)
 }
 
-/// That server's answer as the client gets it. Joins both connections if it upgrades.
+/// Converts an upstream response for the client. On an upgrade, bridges both connections.
 pub fn answer_to(api: &Api, client: Option<OnUpgrade>, response: Response<Incoming>) -> Response<Body> {
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => join(api, client, response),
@@ -56,7 +56,7 @@ pub fn answer_to(api: &Api, client: Option<OnUpgrade>, response: Response<Incomi
     }
 }
 
-/// Passes a request on with another body (and no upgrade).
+/// Forwards a request with a different body, and without an upgrade.
 pub async fn pass_with(api: &Api, call: Call, body: Vec<u8>) -> Result<Response<Incoming>, ApiError> {
     let target = target(api, call.version, &call.path, &call.query).await?;
     let (parts, _) = call.request.into_parts();
@@ -69,7 +69,7 @@ pub async fn pass_with(api: &Api, call: Call, body: Vec<u8>) -> Result<Response<
     Ok(api.engine.send(request).await?)
 }
 
-/// The answer of the Engine as the client gets it: framing headers are the connection's own.
+/// Converts the Engine's response for the client. Drops the hop-by-hop headers.
 pub fn stream(response: Response<Incoming>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONNECTION);
@@ -104,19 +104,18 @@ fn engine_headers(mut headers: HeaderMap, upgrade: bool) -> HeaderMap {
     headers
 }
 
-/// Answers 101 and copies both ways.
+/// Responds with 101, and copies in both directions.
 fn join(api: &Api, client: Option<OnUpgrade>, mut response: Response<Incoming>) -> Response<Body> {
     let engine = hyper::upgrade::on(&mut response);
     match client {
         Some(client) => bridge(api, client, async { Ok(TokioIo::new(engine.await?)) }),
-        None => tracing::warn!("the Docker Engine upgraded a connection whose client cannot"),
+        None => tracing::warn!("the Docker Engine upgraded a connection whose client cannot upgrade"),
     }
     let (parts, _) = response.into_parts();
     Response::from_parts(parts, empty_body())
 }
 
-/// Copies both ways until both sides have ended; the end of one side is passed on as the end of that direction only (`echo x | docker
-/// exec -i` ends its input first).
+/// Copies in both directions until both have ended. EOF from one side is forwarded as a half-close, because `echo x | docker exec -i` closes its input first.
 pub fn bridge<S>(
     api: &Api,
     client: OnUpgrade,

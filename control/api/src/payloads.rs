@@ -22,7 +22,7 @@ use crate::{Api, labels};
 /// First version with templates.
 const TEMPLATING: ApiVersion = ApiVersion::v1(37);
 
-/// `rest` is the path behind `/secrets` or `/configs`.
+/// `rest` is the path after `/secrets` or `/configs`.
 pub async fn answer(
     api: &Api,
     kind: PayloadKind,
@@ -41,7 +41,7 @@ pub async fn answer(
     }
 }
 
-/// Of ids and names any may match (swarmkit manager/controlapi/secret.go `ListSecrets`).
+/// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
 fn list(api: &Api, kind: PayloadKind, query: &Query) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let known: &[&str] = match kind {

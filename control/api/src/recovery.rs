@@ -21,7 +21,7 @@ use crate::events::now;
 /// Larger than any state that managers can send to each other.
 const LARGEST_BACKUP: usize = 2 << 30;
 
-/// `path`: behind `/skep/`.
+/// `path` is the part after `/skep/`.
 pub async fn answer(api: &Api, path: &[&str], body: Incoming) -> Answer {
     api.daemon.started().await;
     match path {
@@ -80,13 +80,13 @@ struct OwnKeyBody {
     key: String,
 }
 
-/// `skep migrate undo` brings its own key, so that reading the state does not change the swarm.
+/// `skep migrate undo` supplies its own key, so that reading the state does not change the swarm.
 async fn own_key(body: Incoming) -> Result<BackupKey, ApiError> {
     let OwnKeyBody { key } = read_own_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 
-/// The backup contains every change that was answered before. A manager without a leader cannot promise that, and refuses.
+/// The backup contains every change acknowledged before the request. A manager without a leader cannot guarantee that, and refuses.
 async fn backup(api: &Api, own_key: Option<BackupKey>) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let key = match own_key {

@@ -19,7 +19,7 @@ use crate::{
     volumes, watch,
 };
 
-/// Splits the target and hands the request to whoever answers it.
+/// Parses the request target, and calls the matching handler.
 pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
     let uri = request.uri().clone();
     let (version, path) = version::split(uri.path()).map_err(|error| bad_request(error.to_string()))?;
@@ -112,7 +112,7 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
     }
 }
 
-/// Whether only Skep can answer a request, by its path: the Docker Engine knows nothing of the swarm.
+/// Whether only Skep can serve this path, because the Docker Engine knows nothing about the swarm.
 pub fn is_about_the_swarm(target: &str) -> bool {
     let path = version::split(target).map_or(target, |(_, path)| path);
     let first = path.split(['/', '?']).find(|segment| !segment.is_empty());
@@ -122,8 +122,7 @@ pub fn is_about_the_swarm(target: &str) -> bool {
     first.is_some_and(|first| ours.contains(&first))
 }
 
-/// Whether a request changes something of the swarm. What goes to the Engine alone is the Engine's: it gives up a pull or a
-/// build whose client has gone.
+/// Whether a request changes the swarm. Requests only for the Engine do not count: it cancels a pull or a build when the client disconnects.
 pub fn is_change(method: &Method, target: &str) -> bool {
     let Ok((_, path)) = version::split(target) else {
         return false;
@@ -141,7 +140,7 @@ pub fn is_change(method: &Method, target: &str) -> bool {
     is_of_the_swarm && !matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Pages that depend on the swarm, by the word behind `/skep/`.
+/// The endpoints that depend on the swarm, by the segment after `/skep/`.
 const OF_THE_SWARM: [&str; 17] = [
     "alert",
     "backups",
@@ -162,7 +161,7 @@ const OF_THE_SWARM: [&str; 17] = [
     "watch",
 ];
 
-/// What does not depend on the swarm, or says how it is.
+/// Whether the request can be served before the node has started: it does not depend on the swarm, or only reports its status.
 fn answers_at_once(segments: &[&str]) -> bool {
     match segments {
         ["skep", page, ..] => !OF_THE_SWARM.contains(page),
@@ -187,7 +186,7 @@ async fn ingress_path(api: &Api, method: &Method, rest: &[&str], call: Call) -> 
 
 async fn swarm_path(api: &Arc<Api>, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
     if method == "GET" {
-        // A read sees every write that any manager has answered, or says that there is no leader.
+        // A read sees every write that any manager has acknowledged, or fails because there is no leader.
         manager(api.daemon.membership())?.barrier().await?;
     }
     match (method, segments) {

@@ -31,7 +31,7 @@ use crate::{Api, labels};
 const STATUS: ApiVersion = ApiVersion::v1(41);
 
 pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
-    // Clients before 1.41 know no status.
+    // API versions before 1.41 have no status.
     let with_status = version.is_none_or(|version| version >= STATUS) && bool_value(query, "status")?;
     let manager = manager(api.daemon.membership())?;
     let filters = filters(query, &["id", "name", "label", "mode", "runtime"])?;
@@ -62,7 +62,7 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> Answer {
     ok(&shape)
 }
 
-/// Reads a spec as a client of `version` means it.
+/// Parses a spec according to the client's API version.
 async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<ServiceSpec, ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     if let Some(feature) = unbuilt::of_service(&value) {
@@ -211,8 +211,7 @@ async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<
     Ok(spec)
 }
 
-/// The swarm's id of a network that only this node's Engine has: of those that every node has. No service can be on another
-/// (moby daemon/cluster/networks.go populateNetworkID). `unknown`: what is said if the Engine does not know it either.
+/// Resolves a network of this node's Engine to a swarm id. Services may use only the predefined networks, which every node has (moby daemon/cluster/networks.go populateNetworkID). Returns `unknown` if the Engine has no such network either.
 async fn nodes_own(api: &Api, reference: &str, unknown: ApiError) -> Result<String, ApiError> {
     let Ok((StatusCode::OK, network)) = api.engine.network(reference).await else {
         return Err(unknown);
@@ -237,7 +236,7 @@ fn registry_auth(headers: &HeaderMap) -> Option<String> {
     (!text.is_empty()).then(|| text.to_string())
 }
 
-/// Credentials of an update that brings none (moby daemon/cluster/services.go UpdateService).
+/// The stored credentials, for an update that supplies none (moby daemon/cluster/services.go UpdateService).
 fn kept_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<String>, ApiError> {
     let kept = match from {
         "" | "spec" => &service.spec,

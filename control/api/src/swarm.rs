@@ -62,7 +62,7 @@ struct JoinBody {
 
 fn refuse_if_member(membership: &Membership) -> Result<(), ApiError> {
     match membership {
-        // The node knows best what may be repeated.
+        // The daemon decides what may be retried.
         Membership::Inactive | Membership::Broken { .. } => Ok(()),
         _ => Err(unavailable(
             "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
@@ -85,7 +85,7 @@ fn availability(text: &str) -> Result<Availability, ApiError> {
     Availability::parse(text).ok_or_else(|| bad_request(Availability::refusal(text)))
 }
 
-/// Answers the node id as a bare JSON string.
+/// Responds with the node id as a bare JSON string.
 pub async fn init(api: &Api, body: Incoming) -> Answer {
     let body: InitBody = read_json(body).await?;
     api.daemon.settled().await;
@@ -93,7 +93,7 @@ pub async fn init(api: &Api, body: Incoming) -> Answer {
     match &membership {
         _ if !body.force_new_cluster => refuse_if_member(&membership)?,
         Membership::Manager(..) | Membership::Inactive | Membership::Broken { .. } => {}
-        // The manager does not start, for example because it listens at an address of another host.
+        // The manager fails to start, for example because its listen address belongs to another host.
         Membership::Pending { error } if !error.is_empty() => {}
         Membership::Worker(_) if api.daemon.has_kept_store() => {}
         _ => drop(manager(membership)?),
@@ -277,7 +277,7 @@ pub async fn encryption(api: &Api) -> Answer {
     })
 }
 
-/// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Answers as `GET`.
+/// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> Answer {
     let body: SetEncryption = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
@@ -290,12 +290,12 @@ pub async fn encrypt(api: &Api, body: Incoming) -> Answer {
     encryption(api).await
 }
 
-/// Gives the swarm a label, or takes it away.
+/// Sets a label of the swarm, or removes it if `value` is `None`.
 pub async fn set_label(api: &Api, label: &str, value: Option<String>) -> Result<(), ApiError> {
     set_labels(api, vec![(label, value)]).await
 }
 
-/// The same with several labels in one change.
+/// Sets or removes several labels of the swarm in one change.
 pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Result<(), ApiError> {
     let (manager, state) = api.fresh_state().await?;
     let cluster = state
@@ -317,7 +317,7 @@ pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Resul
     Ok(())
 }
 
-/// A new root, and what makes nodes that know only the old one accept its certificates.
+/// Creates a new root, cross-signed by the old one so that nodes that trust only the old root accept its certificates.
 fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
     let failed = |error: AuthorityError| rpc_error(Code::Unknown, &error.to_string());
     let old = Authority {
@@ -356,14 +356,14 @@ pub async fn unlock(api: &Api, body: Incoming) -> Answer {
     empty(StatusCode::OK)
 }
 
-/// moby daemon/cluster/swarm.go; scripts look for its first words.
+/// From moby daemon/cluster/swarm.go. Scripts match on the first words.
 const TWO_MANAGERS: &str =
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides
          no fault tolerance, and poses a high risk to lose control over the cluster.
          Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the
          Swarm for fault-tolerance.";
 
-/// How long is told that a swarm was made anew from one manager's data.
+/// How long `docker info` warns that the swarm was recreated from one manager's data, in nanoseconds.
 const LATELY: Timestamp = 24 * 3600 * 1_000_000_000;
 
 fn restored_lately(restored: &Restored, now: Timestamp) -> Option<String> {

@@ -1,5 +1,4 @@
-//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's answer.
-//! `api/swarm.rs` builds the `Swarm` section of `docker info`, and `api/core/version.rs` defines the API versions.
+//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's response. `api/swarm.rs` builds the `Swarm` section of `docker info`, and `api/core/version.rs` defines the API versions.
 
 use std::time::Duration;
 
@@ -14,24 +13,24 @@ use crate::answer::{Answer, full_body, json as json_answer, ok, typed};
 use crate::core::version::{ApiVersion, OLDEST, advertised};
 use crate::daemon::Membership;
 
-/// How long `/_ping` waits for the first answer of the Engine. Commands about the swarm must work without the Engine.
+/// How long `/_ping` waits for the Engine's first response. Swarm commands must work without the Engine.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What `/_ping` and `/version` say, and every answer's `Api-Version`. Does not wait for the Engine.
+/// The version reported by `/_ping`, `/version` and the `Api-Version` header. Does not wait for the Engine.
 pub fn advertised_now(api: &Api) -> ApiVersion {
     advertised(api.engine.last_range().map(|range| range.newest))
 }
 
-/// Asks the Engine for its versions if that was long ago. While the Engine is down or hangs, the last answer counts.
+/// Refreshes the Engine's version range if it is stale. While the Engine is down or hangs, the cached range is used.
 async fn refresh(api: &Api) {
     match timeout(PATIENCE, api.engine.range()).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!(error = %chain(&error), "asking the Engine for its version"),
-        Err(_) => tracing::debug!("the Engine has not told its version yet"),
+        Err(_) => tracing::debug!("the Engine has not reported its version yet"),
     }
 }
 
-/// Answers even while the Engine is down: swarm paths work then, and clients only ask for the version here.
+/// Responds even while the Engine is down: swarm routes still work then, and clients only negotiate the version here.
 pub async fn ping(api: &Api, method: &Method) -> Answer {
     refresh(api).await;
     let body = if method == Method::HEAD { "" } else { "OK" };
@@ -103,14 +102,14 @@ fn go_arch() -> &'static str {
     }
 }
 
-/// The Engine's answer with our `Swarm`.
+/// The Engine's response, with Skep's `Swarm` section.
 pub async fn info(api: &Api) -> Answer {
     let (status, mut info) = api.engine.get("/info").await?;
     if status != StatusCode::OK {
         return json_answer(status, &info);
     }
     info["Swarm"] = crate::swarm::info(api);
-    // moby daemon/server/router/system: the CLI shows these only.
+    // The CLI shows only the top-level warnings (moby daemon/server/router/system).
     if let Some(told) = info["Swarm"]["Warnings"].as_array().cloned() {
         match info["Warnings"].as_array_mut() {
             Some(warnings) => warnings.extend(told),

@@ -69,14 +69,12 @@ pub fn list(api: &Api, query: &Query) -> Answer {
 
 /// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
 ///
-/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command counts the answers that
-/// contain an ended task, and stops when the count equals the length of the list (docker/cli `waitOnTasks`). After one such answer, it
-/// can stop too early or never.
+/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command counts the responses that contain an ended task, and stops when the count equals the length of the list (docker/cli `waitOnTasks`). After one such response, it can stop too early or never.
 fn is_leftover(state: &ClusterState, task: &Task) -> bool {
     has_ended(task) && !state.services.contains_key(&task.service_id)
 }
 
-/// Whether the task was made by the service's present spec: what `docker service create` and `update` wait for.
+/// Whether the task matches the service's current spec. `docker service create` and `update` wait for that.
 fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
     let node = state.nodes.get(&task.node_id).map(Arc::as_ref);
     state
@@ -85,7 +83,7 @@ fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
         .is_some_and(|service| dirty::is_up_to_date(service, task, node))
 }
 
-/// The containers of all nodes' tasks, by name; those that ended only if they are asked for.
+/// Lists the task containers of all nodes, sorted by name. Includes stopped ones only with `all`.
 pub async fn containers(api: &Api, query: &Query) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let wants_all = query.flag("all");

@@ -31,7 +31,7 @@ use super::io::engine::Engine;
 use engine_stub::EngineStub;
 use swarm_stub::{DaemonStub, SwarmStub};
 
-/// A served API with its client. Everything ends when it is dropped.
+/// A running API server and its client. Dropping it stops everything.
 pub struct Served {
     pub dir: TempDir,
     pub client: Engine,
@@ -100,7 +100,7 @@ impl Served {
         value
     }
 
-    /// Makes an overlay network and answers its id.
+    /// Creates an overlay network and returns its id.
     pub async fn network(&self, name: &str) -> String {
         let body = json!({"Name": name, "Driver": "overlay", "Attachable": true});
         let (status, answer) = self.call("POST", "/networks/create", Some(body)).await;
@@ -108,7 +108,7 @@ impl Served {
         answer["Id"].as_str().unwrap().to_string()
     }
 
-    /// Makes a service and answers its id.
+    /// Creates a service and returns its id.
     pub async fn service(&self, spec: Value) -> String {
         let (status, answer) = self.call("POST", "/services/create", Some(spec)).await;
         assert_eq!(status, 201, "{answer}");

@@ -1,4 +1,4 @@
-//! Serves `POST /skep/ui`, which switches the web UI (crate `ui/`) on or off. `swarm/src/core/ui.rs` defines the settings.
+//! Serves `POST /skep/ui`, which turns the dashboard (crate `ui/`) on or off. `swarm/src/core/ui.rs` defines the settings.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

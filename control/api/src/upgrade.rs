@@ -1,5 +1,4 @@
-//! Serves `skep upgrade`. `status` shows the swarm's level (the version of its rules) and the newest level that each node supports.
-//! `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
+//! Serves `skep upgrade`. `status` shows the swarm's feature level and the newest level that each node supports. `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
 
 use skep_model::api::upgrade::{NodeLevel, UpgradeStatus};
 use skep_model::{Change, Code, RaiseLevel};
@@ -9,7 +8,7 @@ use skep_orchestrator::state::node_name;
 use crate::Api;
 use crate::answer::{Answer, ok, rpc_error};
 
-/// `GET`: the swarm's level and the newest that each node knows.
+/// `GET`: the swarm's feature level, and the newest one that each node supports.
 pub async fn show(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let nodes = state.nodes.values();
@@ -25,7 +24,7 @@ pub async fn show(api: &Api) -> Answer {
     })
 }
 
-/// `POST .../finish`: takes the newest level that any node knows. Refused with the names of the nodes that do not know it.
+/// `POST .../finish`: raises the swarm to the newest level that any node supports. Otherwise fails with the names of the nodes that lack it.
 pub async fn finish(api: &Api) -> Answer {
     let (manager, state) = api.fresh_state().await?;
     let newest = state.nodes.values().map(|node| node.newest_level).max();

@@ -1,8 +1,6 @@
-//! Handles `docker exec`, `logs`, `cp`, `stop` and similar requests for task containers on other nodes. Finds the container's node,
-//! and sends the request to that node's API, as if the client had asked there. Also asks other nodes for their own status pages.
+//! Handles `docker exec`, `logs`, `cp`, `stop` and similar requests for task containers on other nodes. Finds the container's node, and sends the request to that node's API through a reverse tunnel. Also queries the status endpoints of other nodes.
 //!
-//! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same container name on every
-//! host. `api/core/visit.rs` defines the allowed requests, and `visits/guest.rs` checks them on the other node.
+//! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same container name on every host. `api/core/visit.rs` defines the allowed requests, and `visits/guest.rs` checks them on the other node.
 
 mod execs;
 mod guest;
@@ -36,24 +34,24 @@ use execs::Remote;
 pub use execs::Execs;
 pub use guest::{Visit, check};
 
-/// Who sends the requests of a connection; in the extensions of each.
+/// The peer of a connection. Stored in the extensions of each request.
 #[derive(Clone)]
 pub enum Caller {
-    /// `None`: the kernel does not say.
+    /// A direct client. `None` if the kernel did not provide its credentials.
     Client(Option<UCred>),
-    /// With this user id, through `skep relay`.
+    /// A client with this uid, through `skep relay`.
     Relayed(u32),
-    /// A manager, for a client of its own.
+    /// A manager that forwards its own client's request.
     Manager(Arc<TunnelRequest>),
 }
 
 pub enum Place {
-    /// On this node, if anywhere. The name is the Engine's, if the client wrote another.
+    /// On this node, if anywhere. Holds the Engine's name for the container, if the client used another.
     Here(Option<String>),
     There(Arc<Remote>),
 }
 
-/// Where the container is that a client named.
+/// Finds the node of the container that a client named.
 pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
     let reference = reference.strip_prefix('/').unwrap_or(reference);
     let is_name = visit::is_task_name(reference);
@@ -63,7 +61,7 @@ pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
     let found = match api.daemon.membership() {
         Membership::Manager(member, manager) => {
             if is_name && let Err(error) = manager.barrier().await {
-                tracing::debug!(error = %chain(&error), reference, "looked for the task in what this manager knew last");
+                tracing::debug!(error = %chain(&error), reference, "looking up the task in this manager's last known state");
             }
             let state = manager.state().borrow().clone();
             match visit::task_of(&state, reference) {
@@ -78,10 +76,10 @@ pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
     };
     match found {
         None => Ok(Place::Here(None)),
-        // The Engine knows its own by id.
+        // The Engine resolves the ids of local containers itself.
         Some(Place::Here(_)) if !is_name => Ok(Place::Here(None)),
         Some(Place::Here(Some(name))) if name == reference => Ok(Place::Here(None)),
-        // A container of this node that has exactly this name comes first.
+        // A local container with exactly this name takes precedence.
         Some(_) if is_name && api.engine.container(reference).await?.0 == StatusCode::OK => {
             Ok(Place::Here(None))
         }
@@ -97,7 +95,7 @@ fn remote(state: &ClusterState, task: &Task) -> Result<Remote, ApiError> {
         .get(&task.node_id)
         .filter(|_| !container_id.is_empty())
     else {
-        // "Not found" has `docker inspect` go on and show the task.
+        // On "not found", `docker inspect` goes on to show the task.
         return Err(fail(
             StatusCode::NOT_FOUND,
             format!("No such container: task {name} has none yet"),
@@ -111,7 +109,7 @@ fn remote(state: &ClusterState, task: &Task) -> Result<Remote, ApiError> {
     })
 }
 
-/// Answers a request about a container elsewhere. `action`: what stands behind the container in the path.
+/// Forwards a request for a container on another node. `action` is the path after the container.
 pub async fn send(api: &Api, call: Call, remote: &Arc<Remote>, action: &[&str]) -> Answer {
     let method = call.request.method().clone();
     if !visit::is_allowed(method.as_str(), action) {
@@ -141,7 +139,7 @@ pub async fn send(api: &Api, call: Call, remote: &Arc<Remote>, action: &[&str]) 
     }
 }
 
-/// `/exec/ID/...`: goes to the node where the command was made.
+/// Forwards `/exec/ID/...` to the node where the exec was created.
 pub async fn exec(api: &Api, id: &str, call: Call) -> Answer {
     let Some(remote) = api.execs.get(id) else {
         return pass(api, call).await;
@@ -179,7 +177,7 @@ async fn reach(
     response.map_err(|error| remote.broken(&error.to_string()))
 }
 
-/// Joins a client's connection with a port of a task on another node.
+/// Bridges a client's connection to a port of a task on another node.
 pub async fn forward(api: &Api, state: &ClusterState, task: &Task, port: u16, call: Call) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let (remote, uid) = (remote(state, task)?, uid_of(&call));
@@ -203,7 +201,7 @@ pub async fn forward(api: &Api, state: &ClusterState, task: &Task, port: u16, ca
     }
 }
 
-/// Shows in `docker events` that somebody reaches a container on another node.
+/// Records an access to a container on another node in `docker events`.
 fn tell(api: &Api, manager: &Manager, remote: &Remote, uid: Option<u32>, request: String, command: String) {
     let access = Access {
         container_id: remote.container_id.clone(),
@@ -217,12 +215,12 @@ fn tell(api: &Api, manager: &Manager, remote: &Remote, uid: Option<u32>, request
     api.events.tell(access.event(now()));
 }
 
-/// Asks another node for what it says of itself: `path` is one that [`visit::is_of_node`] allows. The body may be a stream without end.
+/// Sends a GET request to another node. `path` must be one that [`visit::is_of_node`] allows. The body may be an endless stream.
 pub async fn page(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     page_of(manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }
 
-/// The same for whoever has no API.
+/// Like [`page`], for callers without an `Api`.
 pub async fn page_of(
     manager: &Manager,
     node_id: &str,
@@ -235,14 +233,14 @@ fn broken(node_id: &str, reason: impl std::fmt::Display) -> ApiError {
     fail(StatusCode::BAD_GATEWAY, format!("node {node_id}: {reason}"))
 }
 
-/// A connection for [`ask`], for as many questions as you like, one after the other.
+/// Opens a connection for [`ask`]. It can be reused for sequential requests.
 pub async fn connect(manager: &Manager, node_id: &str) -> Result<SendRequest<Body>, ApiError> {
     let line = manager.visit(node_id, "", None).await?;
     let line = line.ok_or_else(|| broken(node_id, "it is not available"))?;
     open(line).await.map_err(|error| broken(node_id, error))
 }
 
-/// As [`page`], on a connection that is there.
+/// Like [`page`], on an existing connection.
 pub async fn page_by(
     connection: &mut SendRequest<Body>,
     node_id: &str,
@@ -255,7 +253,7 @@ pub async fn page_by(
     }
 }
 
-/// Sends another node a request that is about no container.
+/// Sends another node a request that is not about a container.
 pub async fn ask(
     connection: &mut SendRequest<Body>,
     node_id: &str,
@@ -269,7 +267,7 @@ pub async fn ask(
     response.map_err(|error| broken(node_id, error))
 }
 
-/// Keeps in mind where a command was made that the client will start.
+/// Records on which node an exec was created, so that the client's later requests go there.
 async fn remembered(api: &Api, remote: &Arc<Remote>, answer: hyper::Response<Body>) -> Answer {
     let (parts, body) = answer.into_parts();
     let body = Body::new(Limited::new(body, MAX_NODE_RESPONSE));
@@ -298,7 +296,7 @@ fn target(call: &Call, path: &str) -> Result<Uri, ApiError> {
         .map_err(|error| fail(StatusCode::BAD_REQUEST, format!("{text}: {error}")))
 }
 
-/// The user who asks, if known.
+/// The uid of the requesting user, if known.
 pub fn uid_of(call: &Call) -> Option<u32> {
     match call.request.extensions().get()? {
         Caller::Client(client) => client.as_ref().map(UCred::uid),
@@ -307,7 +305,6 @@ pub fn uid_of(call: &Call) -> Option<u32> {
     }
 }
 
-/// Name of this node.
 pub(super) fn own_name(api: &Api, manager: &Manager) -> String {
     let Membership::Manager(member, _) = api.daemon.membership() else {
         return String::new();
@@ -317,14 +314,14 @@ pub(super) fn own_name(api: &Api, manager: &Manager) -> String {
     own.map_or(member.node_id, |node| node_name(node).to_string())
 }
 
-/// What a request for `docker exec` runs; the other node says if it makes no sense.
+/// The command line of an exec request. Validation is left to the other node.
 fn command_of(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let words = body["Cmd"].as_array().into_iter().flatten();
     words.filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
 }
 
-/// Why another node did not join the connections.
+/// Reads the error message from another node's response to a forward request.
 async fn refusal(response: Response<Incoming>) -> String {
     let status = response.status();
     let body = read_from_node(response.into_body(), "/skep/forward").await;

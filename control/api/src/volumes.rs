@@ -1,5 +1,4 @@
-//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old
-//! Docker Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
+//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
 
 pub mod everywhere;
 pub mod moves;
@@ -25,7 +24,7 @@ pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, quer
     }
 }
 
-/// `POST /skep/backups`. The agent answers, because only it can read the repository.
+/// `POST /skep/backups`. The agent handles it, because only the agent can read the repository.
 pub async fn backups(api: &Api, call: Call) -> Answer {
     let request = read_own_json(call.request.into_body()).await?;
     api.fresh_state().await?;
@@ -44,7 +43,7 @@ async fn create(api: &Api, mut call: Call) -> Answer {
     Ok(stream(pass_with(api, call, bytes.to_vec()).await?))
 }
 
-/// Newer clients say that volumes with a name stay, and send `all` for the others to go too. An older Engine removes both.
+/// Newer clients expect named volumes to be kept unless they send `all`. An older Engine always removes them.
 async fn prune(api: &Api, mut call: Call, query: &Query) -> Answer {
     let engine = api.engine.range().await?.newest;
     if !older::is_left_to_us(call.version, engine, older::NAMED_VOLUMES_STAY) {
@@ -78,7 +77,7 @@ async fn prune_anonymous(api: &Api, filters: &Filters) -> Result<Vec<String>, Ap
         if volume["Driver"] != "local" || !is_anonymous(name) || !filters.prunes(&labels) {
             continue;
         }
-        // One that a container has taken meanwhile stays.
+        // A volume that a container has started to use in the meantime is kept.
         let path = format!("/volumes/{name}");
         let (status, _) = api.engine.ask(Method::DELETE, &path, None).await?;
         if status == StatusCode::NO_CONTENT {

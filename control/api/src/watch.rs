@@ -1,8 +1,6 @@
-//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the web UI as server-sent events. Decides how often
-//! the state is read, and when a stalled client is disconnected. `api/core/{live,load,traffic}.rs` build the content.
+//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent events. Decides how often the state is read, and when a stalled client is disconnected. `api/core/live.rs`, `api/core/load.rs` and `api/core/traffic.rs` build the content.
 //!
-//! One task builds the view of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer events,
-//! each with all changes since the previous event.
+//! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer events, each with all changes since the previous event.
 
 pub mod shown;
 
@@ -38,25 +36,24 @@ use crate::visits::own_name;
 use crate::{Api, flows, measures};
 use shown::{Sender, Shown};
 
-/// From one change to the next: ten a second.
+/// Limits change events to ten per second.
 const GAP: Duration = Duration::from_millis(100);
-/// From one measurement of the load to the next.
+/// How often load and status are polled.
 const LOAD: Duration = Duration::from_secs(2);
-/// From one event with traffic to the next.
 const TRAFFIC: Duration = Duration::from_secs(1);
-/// How long the first picture waits for what the swarm's state does not say.
+/// How long the first snapshot waits for the runtime status.
 const FIRST: Duration = Duration::from_secs(1);
 /// How long an event may wait for its reader.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What differs from reader to reader.
+/// The data that is specific to one reader.
 struct Viewer {
-    /// Name of the node that answers.
+    /// The name of the serving node.
     node: String,
     can_change: bool,
 }
 
-/// `?changes=true`: whoever looks may change things. This is only told to the page; requests are checked elsewhere.
+/// `?changes=true` means that the viewer may make changes. This is only a hint for the dashboard; requests are authorized elsewhere.
 pub async fn stream(api: &Arc<Api>, query: &Query) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let shown = follow(api, &manager);
@@ -86,7 +83,7 @@ fn follow(api: &Arc<Api>, manager: &Arc<Manager>) -> watch::Receiver<Shown> {
     receiver
 }
 
-/// Until nobody reads any more, or this node is no manager.
+/// Publishes updates until no readers are left, or this node stops being a manager.
 async fn look(api: Arc<Api>, manager: Arc<Manager>, shown: Sender) {
     let around = watch::Sender::new(None);
     tokio::select! {
@@ -97,7 +94,7 @@ async fn look(api: Arc<Api>, manager: Arc<Manager>, shown: Sender) {
         () = unread(&api, &shown) => {}
         () = api.shutdown.cancelled() => {}
     }
-    // Readers that are left come again, and get another task.
+    // Remaining readers reconnect, and get a new task.
     api.watch.slot().take_if(|sender| Arc::ptr_eq(sender, &shown));
 }
 
@@ -110,11 +107,11 @@ async fn unread(api: &Api, shown: &Sender) {
     }
 }
 
-/// Ends with the manager.
+/// Publishes a snapshot after each change. Returns when the manager stops.
 async fn drawn(manager: &Manager, mut around: watch::Receiver<Option<Arc<Around>>>, shown: &Sender) {
     let (mut states, mut leader) = (manager.state(), manager.leader());
     if timeout(FIRST, around.wait_for(Option::is_some)).await.is_err() {
-        tracing::debug!("the first picture of the swarm comes without its health");
+        tracing::debug!("the first snapshot of the swarm comes without its health");
     }
     let mut before: Option<(Scene, Latest<Picture>)> = None;
     loop {
@@ -190,7 +187,7 @@ async fn loads(api: &Api, shown: &Sender) {
                 }
                 before = Some(measured);
             }
-            // Its manager ends, which `drawn` sees.
+            // The manager is stopping, which `drawn` notices.
             Err(error) => tracing::debug!(error = %chain(&error), "no load for the live page"),
         }
         sleep(LOAD).await;
@@ -216,11 +213,11 @@ async fn traffic(api: &Arc<Api>, shown: &Sender) {
         }
         sleep(LOAD).await;
     }
-    // Its manager ends, which `drawn` sees.
+    // The manager is stopping, which `drawn` notices.
     std::future::pending().await
 }
 
-/// Writes events until the reader goes, or has not read for too long.
+/// Sends events until the reader disconnects or stalls.
 async fn tell(
     shutdown: CancellationToken,
     mut shown: watch::Receiver<Shown>,
@@ -237,7 +234,7 @@ async fn tell(
                     return;
                 }
             }
-            // Before the first picture, nothing was told.
+            // Nothing is sent before the first snapshot.
             if now.picture.is_some() {
                 seen = now;
             }

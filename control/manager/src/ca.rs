@@ -1,6 +1,4 @@
-//! The certificate authority. `ca/authority.rs` signs certificates and sets their lifetime. `ca/token.rs` defines the format of join
-//! tokens, and `ca/invitation.rs` checks them. `ca/lock.rs` handles the unlock key, and `ca/identity.rs` stores a node's certificate
-//! and key. `ca/web.rs` creates the certificate of the web UI.
+//! The certificate authority. `ca/authority.rs` signs certificates and sets their lifetime. `ca/token.rs` defines the format of join tokens, and `ca/invitation.rs` checks them. `ca/lock.rs` handles the unlock key, and `ca/identity.rs` stores a node's certificate and key. `ca/web.rs` creates the dashboard's certificate.
 
 pub mod authority;
 pub mod identity;

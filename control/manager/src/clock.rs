@@ -9,7 +9,7 @@ use skep_model::{Nanos, Timestamp};
 use skep_orchestrator::clock::{median, settled};
 use tokio::time::Instant;
 
-/// A node's own clock, which may be wrong. Clones are the same clock.
+/// A node's own clock, which may be wrong. Clones share the same offset.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     ahead: Arc<AtomicI64>,
@@ -27,18 +27,17 @@ impl Clock {
         self.now().div_euclid(1_000_000_000)
     }
 
-    /// Makes the clock differ from the system's: tests set clocks wrong that way.
+    /// Offsets the clock from the system's. Tests use this to simulate clock skew.
     pub fn set_ahead(&self, by: Nanos) {
         self.ahead.store(by, Ordering::Relaxed);
     }
 }
 
-/// The swarm's time as a manager knows it: that of most managers' clocks. It goes on by the kernel's count of time that passes,
-/// so that a clock that is set wrong changes nothing before the others are asked again.
+/// The swarm's time as a manager knows it: the median of the managers' clocks. Between comparisons it advances with the monotonic clock, so a wrong step of the wall clock has no effect.
 #[derive(Debug)]
 pub struct SwarmClock {
     own: Clock,
-    /// What most clocks said, and when.
+    /// The last median, and when it was computed.
     said: Mutex<Option<(Instant, Timestamp)>>,
 }
 
@@ -61,7 +60,7 @@ impl SwarmClock {
         self.expected().map_or(own, |expected| settled(own, expected))
     }
 
-    /// What most clocks said, with the time that has passed since.
+    /// The last median, plus the time elapsed since.
     fn expected(&self) -> Option<Timestamp> {
         let (at, time) = (*self.said.lock())?;
         let passed = Timestamp::try_from(at.elapsed().as_nanos()).unwrap_or(Timestamp::MAX);
@@ -73,7 +72,7 @@ impl SwarmClock {
         self.now().div_euclid(1_000_000_000)
     }
 
-    /// The clocks of the other managers that answered. Where two halves disagree, the time stays what it was.
+    /// Updates the time from the clocks of the other managers that responded. On a tie between two halves, the previous time wins.
     pub fn hear(&self, mut clocks: Vec<Timestamp>) {
         clocks.push(self.own.now());
         if clocks.len().is_multiple_of(2) {

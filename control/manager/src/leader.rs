@@ -55,14 +55,13 @@ use dispatcher::{Dispatcher, News};
 use joins::Joins;
 use members::Members;
 
-/// Reports waiting at most; a full queue makes the sessions wait, and so the nodes.
+/// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
 const NEWS: usize = 1024;
-/// A leader without a quorum for this long gives its sessions up, so that nodes look for another. Longer than the
-/// lease: a short stall must not cost every session.
+/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. Longer than the lease, so that a short stall does not end every session.
 const LOST_QUORUM: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The leader's side of this manager; idle while another one leads.
+/// Runs this manager's leader loops. Idle while another manager leads.
 pub struct Lead {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
@@ -73,8 +72,7 @@ pub struct Lead {
     pub audit: Arc<Audit>,
 }
 
-/// Ends the sessions of a term, even if the manager stops during the term. A session that waits for room in the queue of reports
-/// would otherwise keep the stopped manager in memory forever.
+/// Ends the sessions of a term on drop, even if the manager stops during the term. Otherwise a session blocked on the report queue would keep the stopped manager in memory forever.
 struct Sessions<'a>(&'a Dispatcher);
 
 impl Drop for Sessions<'_> {
@@ -100,7 +98,7 @@ impl Lead {
         }
     }
 
-    /// Leads whenever this member is elected. Runs for ever.
+    /// Runs the leader loops whenever this member is elected. Never returns while Raft runs.
     pub async fn run(self: Arc<Self>) {
         let mut leader = self.group.leader();
         loop {
@@ -112,7 +110,7 @@ impl Lead {
             {
                 return;
             }
-            // The first thing a leader needs is a state that holds all that earlier leaders committed.
+            // A new leader must first apply everything that earlier leaders committed.
             if self.proposer.barrier().await.is_err() || !self.group.leads() {
                 tokio::time::sleep(LOOK).await;
                 continue;

@@ -1,5 +1,4 @@
-//! Runs the leader's jobs other than planning: ordering certificates, sending alerts, starting backups and planning copies of volumes.
-//! These jobs store their decisions with `propose_as_leader`, because a job learns only some time later that another manager leads.
+//! Runs the leader's jobs other than planning: ordering certificates, sending alerts, starting backups and planning volume replication. These jobs store their decisions with `propose_as_leader`, because a job learns of a leader change only after a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +8,10 @@ use tokio::time::sleep;
 
 use crate::{Leader, Manager};
 
-/// Until it is tried again to learn what the leader before this one did.
+/// Delay before a failed Raft barrier is retried.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Does `work` whenever this node's manager leads, until another one does. Runs for ever.
+/// Runs `work` whenever this node's manager is the leader, and cancels it when leadership is lost. Runs forever.
 pub async fn leading<W: Future<Output = ()>>(
     node_id: &str,
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
@@ -33,7 +32,7 @@ pub async fn leading<W: Future<Output = ()>>(
     }
 }
 
-/// Ends with the manager.
+/// Returns when the manager stops.
 async fn lead<W: Future<Output = ()>>(
     node_id: &str,
     manager: Arc<Manager>,
@@ -42,7 +41,7 @@ async fn lead<W: Future<Output = ()>>(
     let mut leader = manager.leader();
     let leads = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.node_id == node_id);
     while leader.wait_for(leads).await.is_ok() {
-        // What the leader before this one began has to be known first.
+        // Apply all entries of the previous leader first.
         if manager.barrier().await.is_err() {
             sleep(PAUSE).await;
             continue;
@@ -50,7 +49,7 @@ async fn lead<W: Future<Output = ()>>(
         let mut lost = leader.clone();
         tokio::select! {
             () = work(manager.clone()) => return,
-            // An error is the manager's end, which the next wait sees.
+            // An error means that the manager has stopped, which the next wait detects.
             _ = lost.wait_for(|leader| !leads(leader)) => {}
         }
     }

@@ -26,7 +26,7 @@ mod rpc;
 mod run;
 mod server;
 
-// The time, and who a node is.
+// The clock, and a node's identity.
 pub use ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
 pub use ca::{Identity, InvalidKey, UnlockKey};
 pub use clock::Clock;
@@ -51,7 +51,7 @@ pub use raft::group::{Leader, LogFigures};
 pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
 pub use raft::witness::{Sight, Witness, observe};
 
-// Making and joining a swarm, and starting its manager.
+// Creating and joining a swarm, and starting its manager.
 pub use run::alone::force_new_cluster;
 pub use run::error::{JoinError, RunError, WAY_BACK};
 pub use run::files::Facts;
@@ -62,7 +62,7 @@ pub use run::restore::restore;
 pub use run::start::RunningManager;
 pub use run::step::Step;
 
-/// What a node stores of its swarm.
+/// A node's stored swarm data.
 pub mod state_dir {
     pub use crate::run::files::{check_format, store_facts};
     pub use crate::run::kept::{kept, take_back};

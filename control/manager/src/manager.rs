@@ -20,7 +20,7 @@ use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::recall;
 use crate::rpc::line::Line;
 
-/// A manager that has started knows by then who leads and who answers.
+/// A manager that has just started knows the leader and the reachable members within this time.
 const SETTLING: Duration = Duration::from_secs(6);
 
 /// A handle to a running manager.
@@ -31,9 +31,9 @@ pub type Manager = Arc<dyn Manage>;
 pub trait Manage: Send + Sync + 'static {
     /// The local applied state and its changes. May lag behind the leader's.
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
-    /// The leader and its changes; `None` while there is none in reach.
+    /// The leader and its changes. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
-    /// By id of each node in session: the Raft index up to which it works by the swarm's state. Empty while another manager leads.
+    /// For each node in session: the Raft index up to which it has applied the swarm's state. Empty while another manager leads.
     fn tables(&self) -> BTreeMap<String, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
@@ -42,18 +42,16 @@ pub trait Manage: Send + Sync + 'static {
     async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError>;
     /// Waits until the local state holds everything that was committed before the call (Raft ReadIndex).
     async fn barrier(&self) -> Result<(), ControlError>;
-    /// The log of a container on another node, in the Engine's pieces, read by `query` of `/containers/{id}/logs`. It
-    /// ends early with an error; dropping the receiver ends it at the node, too.
+    /// Streams the log of a container on another node, in the Engine's chunks. `query` is for `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the receiver also stops it on the node.
     async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
-    /// A connection to the API of another node, which answers requests about one of its containers there, or about itself if
-    /// `container_id` is empty. `uid`: the user who asks, if known. `None`: the node is not available.
+    /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the node is not available.
     async fn visit(
         &self,
         node_id: &str,
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<Line>, ControlError>;
-    /// Whether the leader hears the member (`ManagerStatus.Reachability`).
+    /// Whether the leader can reach the member (`ManagerStatus.Reachability`).
     fn reachable(&self, raft_id: RaftId) -> bool;
     /// Whether other managers vote, as far as this manager knows.
     fn has_peers(&self) -> bool;
@@ -62,21 +60,21 @@ pub trait Manage: Send + Sync + 'static {
     /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says why not.
     async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError>;
     fn log_figures(&self) -> LogFigures;
-    /// What users should know of this manager though it runs; `None` = nothing.
+    /// A warning for users about this running manager, if any.
     fn notice(&self) -> Option<String>;
-    /// The address of another manager in reach that leads, or hears a leader that has a quorum.
+    /// The address of another reachable manager that leads, or that follows a leader with a quorum.
     async fn led_elsewhere(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
-    /// Another manager may be at this `host:port`. This manager looks there while it has no leader.
+    /// Suggests a `host:port` where another manager may be. This manager tries it while it has no leader.
     fn look_at(&self, address: &str);
-    /// Whether it stopped because its disk took no writes: the agent starts it again when the disk does.
+    /// Whether the manager stopped because its disk was not writable. The agent restarts it once the disk is.
     fn is_stranded(&self) -> bool;
-    /// Whether this manager has just started and does not know yet who leads, or which managers answer.
+    /// Whether this manager has just started, and does not yet know the leader or which managers are reachable.
     fn is_settling(&self) -> bool;
 }
 
-/// The manager of this node: each request goes to the part that answers it.
+/// This node's manager. Delegates each call to the responsible component.
 pub struct Parts {
     pub group: Arc<Group>,
     pub proposer: Arc<Proposer>,

@@ -15,17 +15,17 @@ use crate::rpc::inbox::Inbox;
 use crate::rpc::line::Line;
 use crate::rpc::wire::{ForwardLogRequest, ForwardResponse, ForwardTunnelRequest, LogRequest, TunnelRequest};
 
-/// How long the leader may take to give a node an order.
+/// Timeout for the leader to forward a request to a node.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a log is not whole. The texts are those of swarmkit manager/logbroker.
+/// Why a log is incomplete. The texts are those of swarmkit manager/logbroker.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     #[error("node {0} is not available")]
     NodeAway(String),
     #[error("node {0} disconnected unexpectedly")]
     Broken(String),
-    /// The node could not read it.
+    /// The node could not read the log.
     #[error("{0}")]
     Unreadable(String),
     #[error(
@@ -34,10 +34,10 @@ pub enum LogError {
     NoLeader,
 }
 
-/// A log that a node sends, in pieces.
+/// The chunks of a log, as a node sends them.
 pub type NodeLog = mpsc::Receiver<Result<Vec<u8>, LogError>>;
 
-/// What this manager has ordered from nodes.
+/// This manager's pending requests for logs and reverse tunnels from nodes.
 pub struct Orders {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
@@ -99,7 +99,7 @@ impl Orders {
         self.open(node_id, order).await
     }
 
-    /// Has a node open a connection to this manager. `order` says what for. `None`: the node is not available.
+    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `order`. Returns `None` if the node is not available.
     pub async fn open(&self, node_id: &str, order: TunnelRequest) -> Result<Option<Line>, ControlError> {
         let place = self.visits.wait_for(node_id);
         let request = ForwardTunnelRequest {
@@ -121,7 +121,7 @@ impl Orders {
         }
     }
 
-    /// Has the leader give a node an order, by `call`. False: the node does not hear it.
+    /// Uses `call` to have the leader forward a request to a node. Returns false if the leader could not deliver it.
     async fn tell_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
     where
         F: Future<Output = Result<tonic::Response<ForwardResponse>, tonic::Status>> + Send,
@@ -140,7 +140,7 @@ impl Orders {
         }
     }
 
-    /// `host:port` of this manager, as nodes reach it.
+    /// Returns the `host:port` at which nodes reach this manager.
     fn own_address(&self) -> String {
         let state = self.group.state().borrow().clone();
         let own = state.nodes.get(self.group.node_id());

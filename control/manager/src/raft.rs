@@ -3,7 +3,7 @@
 //! | type | what it does |
 //! |---|---|
 //! | [`group::Group`] | runs the Raft core, and knows the members and who leads |
-//! | [`pulse::Pulses`] | tells the members that the leader is alive, and finds out which members hear the leader now |
+//! | [`pulse::Pulses`] | sends the leader's heartbeats, and finds out which members currently receive them |
 //! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
@@ -11,12 +11,8 @@
 //!   (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a manager stopped).
 //! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot), [`store`] (opens them all),
 //!   [`seed`] (the store of a restored backup), [`snapshots`] (when to take a snapshot).
-//! - Between managers: [`network`] sends, [`answer`] answers. [`hearing`] and [`elect`] (elections), [`rounds`] (counts answers to
-//!   pulses), [`tickets`] (numbers writes), [`batcher`] (gathers writes), [`hand_over`], [`catch_up`] (a new member's progress),
-//!   [`health`] (who is reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
-//! - Detecting disk rollbacks: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`] (combines
-//!   these two), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what openraft
-//!   must not see), [`audit`] (hashes of the state).
+//! - Between managers: [`network`] sends requests, [`answer`] handles them. [`hearing`] and [`elect`] (elections), [`rounds`] (counts heartbeat responses), [`tickets`] (request ids), [`batcher`] (batches writes), [`hand_over`], [`catch_up`] (a new member's progress), [`health`] (reachability), [`time`] (clock comparison), [`meet`] (recovery after all addresses have changed).
+//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`past`] (the newest entry known to be committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to this leader), [`recall`] (queries the others), [`admit`] (filters requests before openraft), [`audit`] (hashes of the state).
 //! - For the simulation: [`witness`].
 
 pub mod admit;

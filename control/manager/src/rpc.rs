@@ -1,12 +1,10 @@
 //! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/manager/proto/` lists the calls and who may use them.
 //!
 //! In reading order:
-//! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel),
-//!   [`pieces`] (how large messages travel), [`report`] (the states of tasks).
-//! - Connections: [`tls`] (who is at the other end), [`gate`] (closes connections), [`moves`] (new addresses of managers),
-//!   [`channel`] (dials), [`line`] (a connection inside a call).
+//! - Messages: [`hello`] (a node's status), [`wire`] (all other messages), [`contents`] (transfer of secrets and configs), [`pieces`] (chunking of large messages), [`report`] (task states).
+//! - Connections: [`tls`] (peer identity), [`gate`] (closes connections), [`moves`] (address overrides for managers), [`channel`] (dialing), [`line`] (a byte stream inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
-//! - The manager's side: [`orders`] and [`inbox`] (logs and connections that a manager asks nodes for), [`server`].
+//! - The manager's side: [`orders`] and [`inbox`] (logs and reverse tunnels that a manager requests from nodes), [`server`].
 
 pub mod channel;
 pub mod client;

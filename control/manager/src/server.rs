@@ -36,7 +36,7 @@ pub(crate) use guard::METHODS;
 
 pub use port::{ServerError, bind, serve};
 
-/// What the services share. Each file in `server/` implements one service for it.
+/// State shared by the gRPC services. Each service is implemented on this type, in its own file in `server/`.
 pub struct Desk {
     pub group: Arc<Group>,
     pub pulses: Arc<Pulses>,
@@ -48,7 +48,7 @@ pub struct Desk {
     pub door: Arc<Door>,
 }
 
-/// The first message of a node's stream. `missing` is the error if the message is late or the stream is empty.
+/// Reads the first message of a node's stream. `missing` is the error text if the message times out or the stream is empty.
 async fn first_message<T>(stream: &mut Streaming<T>, missing: &str) -> Result<T, Status> {
     let first = tokio::time::timeout(Duration::from_secs(5), stream.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded(missing))??;

@@ -12,7 +12,7 @@ use prost::Message;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 #[prost(skip_debug)]
 pub struct Address {
-    /// The upper half. IPv4 addresses are stored as IPv4-mapped IPv6 addresses (RFC 4291, 2.5.5.2).
+    /// The upper 64 bits of the address. IPv4 addresses are stored as IPv4-mapped IPv6 addresses (RFC 4291, 2.5.5.2).
     #[prost(fixed64, tag = "1")]
     high: u64,
     #[prost(fixed64, tag = "2")]
@@ -26,7 +26,7 @@ impl Address {
         Ipv6Addr::from(u128::from(self.high) << 64 | u128::from(self.low)).to_canonical()
     }
 
-    /// The address with its prefix length. A prefix length that is too long is cut to the length of the address.
+    /// Returns the address with its prefix length. An invalid prefix length is replaced by the full length of the address.
     pub fn net(self) -> IpNet {
         let prefix_len = u8::try_from(self.prefix_len).unwrap_or(u8::MAX);
         IpNet::new(self.ip(), prefix_len).unwrap_or_else(|_| self.ip().into())
@@ -47,7 +47,7 @@ impl From<IpNet> for Address {
     }
 }
 
-/// The prefix has full length, as for a single host.
+/// Creates a host address (`/32` or `/128`).
 impl From<IpAddr> for Address {
     fn from(address: IpAddr) -> Address {
         IpNet::from(address).into()
@@ -57,7 +57,7 @@ impl From<IpAddr> for Address {
 impl FromStr for Address {
     type Err = AddrParseError;
 
-    /// Reads an address with or without a prefix length.
+    /// Parses an address with or without a prefix length.
     fn from_str(text: &str) -> Result<Address, AddrParseError> {
         match text.parse::<IpAddr>() {
             Ok(address) => Ok(address.into()),
@@ -78,7 +78,7 @@ impl fmt::Debug for Address {
     }
 }
 
-/// The address in a text with or without a prefix length.
+/// Parses an address with or without a prefix length, and returns only the IP address.
 pub fn ip_of(text: &str) -> Option<IpAddr> {
     Some(text.parse::<Address>().ok()?.ip())
 }

@@ -1,6 +1,4 @@
-//! The records (*items*) that managers send to a node. They describe tasks, networks, services, other nodes and ingress addresses.
-//! `core/assign.rs` selects each node's items. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also
-//! defines the modes of published ports (`skep.ingress.mode`).
+//! The records (*assignments*) that managers send to a node. They describe tasks, networks, services, other nodes and floating IPs. `core/assign.rs` selects each node's assignments. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also defines the modes of published ports (`skep.ingress.mode`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,10 +23,10 @@ use crate::shared::Shared;
 use crate::time::{Nanos, Timestamp};
 use crate::trust::ManagerId;
 
-/// Bytes of the largest message between nodes: an append of many entries, or a node's complete set of items.
+/// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many entries, and a node's complete set of assignments.
 pub const MAX_MESSAGE: usize = 64 << 20;
 
-/// The newest log entry that a node has heard of, sealed by a manager (see `control/src/ca/proof.rs`).
+/// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has received (see `control/src/ca/proof.rs`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Seen {
     /// Raft index of a committed entry.
@@ -53,37 +51,37 @@ pub struct SwarmItem {
     pub self_index: u32,
     #[prost(string, tag = "6")]
     pub ingress_network_id: String,
-    /// `host:port` of every manager, so that a node finds one after any of them died.
+    /// The `host:port` of every manager, so that the node can fail over to another manager.
     #[prost(string, repeated, tag = "7")]
     pub managers: Vec<String>,
-    /// The role that the node should have: 0 for a worker, else its Raft id as a manager.
+    /// The node's Raft id if it should be a manager, or 0 if it should be a worker.
     #[prost(uint64, tag = "8")]
     pub raft_id: u64,
-    /// SHA-256 of the PEM of the roots that nodes trust now. A node that has other roots renews its certificate.
+    /// The SHA-256 of the currently trusted root certificates in PEM form. A node whose roots differ renews its certificate.
     #[prost(bytes = "vec", tag = "9")]
     pub trust_digest: Vec<u8>,
-    /// Packets of published ports are encrypted between nodes.
+    /// Whether traffic of published ports is encrypted between nodes.
     #[prost(bool, tag = "10")]
     pub mesh_encrypted: bool,
-    /// All managers at the Raft index of this set of items. The node accepts no other node as a manager.
+    /// All managers as of the Raft index of these assignments. The node accepts no other node as a manager.
     #[prost(message, repeated, tag = "11")]
     pub manager_ids: Vec<ManagerId>,
-    /// The swarm's generation at the Raft index of this set of items.
+    /// The swarm's generation as of the Raft index of these assignments.
     #[prost(uint64, tag = "12")]
     pub generation: u64,
-    /// Seconds that this node's clock is ahead of most others; see `Node`.
+    /// How far this node's clock is ahead of most other clocks, in seconds. See `Node`.
     #[prost(int64, tag = "13")]
     pub clock_ahead_s: i64,
-    /// A second key whose probes are accepted. Empty if there is no second key.
+    /// A second probe key, which is accepted but not used for signing. Empty if there is none.
     #[prost(bytes = "vec", tag = "14")]
     pub other_probe_key: Vec<u8>,
     /// The swarm's feature level.
     #[prost(uint32, tag = "15")]
     pub level: u32,
-    /// Absent: nodes serve no metrics.
+    /// The settings of the metrics endpoint, or `None` if metrics are off.
     #[prost(message, optional, tag = "16")]
     pub metrics: Option<MetricsItem>,
-    /// This node's availability is `drain`.
+    /// Whether this node's availability is `drain`.
     #[prost(bool, tag = "17")]
     pub is_drained: bool,
     /// The user has accepted unencrypted traffic between public addresses.
@@ -94,10 +92,10 @@ pub struct SwarmItem {
 /// How every node serves metrics for Prometheus (`skep metrics on`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MetricsItem {
-    /// Address and port, such as `0.0.0.0:7946`.
+    /// The listen address and port, such as `0.0.0.0:7946`.
     #[prost(string, tag = "1")]
     pub listen: String,
-    /// Networks of the clients that may read the metrics, besides the swarm itself.
+    /// The client networks that may read the metrics, in addition to the swarm itself.
     #[prost(message, repeated, tag = "2")]
     pub allowed: Vec<Address>,
 }
@@ -112,13 +110,13 @@ pub struct PeerItem {
     pub underlay: String,
     #[prost(string, tag = "4")]
     pub hostname: String,
-    /// False while the managers consider the node down. The node's tasks are then in no table.
+    /// False while the managers consider the node down. The node's tasks are then left out of all datapath tables.
     #[prost(bool, tag = "5")]
     pub ready: bool,
     /// See [`NodeDescription::mtu`].
     #[prost(uint32, tag = "6")]
     pub mtu: u32,
-    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the node that gets this item.
+    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the receiving node.
     #[prost(message, repeated, tag = "7")]
     pub tunnel_keys: Vec<TunnelKey>,
     /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
@@ -149,30 +147,29 @@ pub struct PublishedItem {
     pub ingress_vni: u32,
     #[prost(enumeration = "IngressMode", tag = "7")]
     pub mode: i32,
-    /// The ingress address that the ports answer on. If absent, they answer on the nodes' own addresses, and on all ingress
-    /// addresses that no service asks for by name.
+    /// The floating IP on which the ports are published. If absent, they are published on the nodes' own addresses, and on all floating IPs that no service requests explicitly.
     #[prost(message, optional, tag = "8")]
     pub ingress_address: Option<Address>,
     /// The ports accept IPv6 clients (`skep.ingress.ipv6`).
     #[prost(bool, tag = "9")]
     pub has_ipv6: bool,
-    /// Networks of the clients that may connect from outside; empty: everybody may.
+    /// The client networks that may connect from outside. If empty, all clients may connect.
     #[prost(message, repeated, tag = "10")]
     pub allowed: Vec<Address>,
-    /// All connections of one client reach one task (`skep.ingress.affinity`).
+    /// Whether all connections of a client go to the same task (`skep.ingress.affinity`).
     #[prost(bool, tag = "11")]
     pub by_client: bool,
 }
 
-/// How a published port's packets travel (`skep.ingress.mode`).
+/// How the traffic of a published port is routed (`skep.ingress.mode`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum IngressMode {
-    /// Any task; replies go back through the node the client came in through.
+    /// Any task may get the connection. Replies return through the entry node.
     Mesh = 0,
-    /// Any task; replies leave from the task's node.
+    /// Any task may get the connection. Replies go directly from the task's node to the client.
     Dsr = 1,
-    /// Only the tasks on the node that the client connected to.
+    /// Only tasks on the entry node get the connection.
     Local = 2,
 }
 
@@ -184,13 +181,12 @@ impl Word for IngressMode {
     const IN_ANY_CASE: bool = false;
 }
 
-/// An ingress address, with the nodes that may hold it and the nodes that grant its lease. The managers do not know the current holder,
-/// because the nodes agree on that among themselves.
+/// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct IngressAddressItem {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The number that names the address in probes. Numbers are never reused.
+    /// The number that identifies the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "2")]
     pub index: u32,
     #[prost(message, required, tag = "3")]
@@ -198,16 +194,16 @@ pub struct IngressAddressItem {
     /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
     #[prost(string, tag = "4")]
     pub interface: String,
-    /// Rises with every change of owners or observers.
+    /// A counter that is incremented whenever the owners or observers change.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
-    /// Indexes of the nodes that may hold the address, best first.
+    /// The indexes of the nodes that may hold the address, in order of preference.
     #[prost(uint32, repeated, tag = "6")]
     pub owners: Vec<u32>,
-    /// Indexes of the nodes whose majority grants the lease.
+    /// The indexes of the nodes that grant the lease by majority.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// Only services that name this address in their label answer on it.
+    /// Whether the address is reserved for the services that request it by label.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
     /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the address.
@@ -224,7 +220,7 @@ pub struct PublishedTask {
     pub addresses: Vec<Address>,
     #[prost(uint32, tag = "3")]
     pub node_index: u32,
-    /// The task keeps its known connections, but gets no new ones.
+    /// A draining task keeps its existing connections, but gets no new ones.
     #[prost(bool, tag = "4")]
     pub draining: bool,
 }
@@ -249,7 +245,7 @@ pub struct NetworkItem {
     pub options: Labels,
     #[prost(btree_map = "string, string", tag = "9")]
     pub labels: Labels,
-    /// The network's packets travel between nodes through WireGuard, or not at all.
+    /// Whether the network's traffic between nodes must go through WireGuard. It is never sent unencrypted.
     #[prost(bool, tag = "10")]
     pub encrypted: bool,
     #[prost(int64, tag = "11")]
@@ -321,15 +317,15 @@ pub struct ServiceItem {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct EndpointItem {
-    /// Task or attachment id.
+    /// The id of the task or attachment.
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
     pub network_id: String,
-    /// Empty for an attachment.
+    /// The id of the task's service. Empty for an attachment.
     #[prost(string, tag = "3")]
     pub service_id: String,
-    /// One for each address family.
+    /// The endpoint's addresses, one for each address family.
     #[prost(message, repeated, tag = "4")]
     pub addresses: Vec<Address>,
     #[prost(uint32, tag = "5")]
@@ -337,13 +333,13 @@ pub struct EndpointItem {
     /// Names of the container itself (container name, short id, host name, an attachment's aliases).
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
-    /// The endpoint stays reachable at its address, but no virtual IP and no name leads to it.
+    /// A draining endpoint stays reachable at its address, but is removed from virtual IPs and DNS.
     #[prost(bool, tag = "7")]
     pub draining: bool,
     /// The task is starting and may not listen yet. Its names resolve although `draining` is set.
     #[prost(bool, tag = "8")]
     pub resolves_early: bool,
-    /// The networks that the container routes for (`skep.network.sources`).
+    /// The networks for which the container acts as a router (`skep.network.sources`).
     #[prost(message, repeated, tag = "9")]
     pub sources: Vec<Address>,
 }
@@ -375,19 +371,19 @@ pub struct TaskItem {
     /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,
-    /// The longest time that the stop signal waits for the task's open connections. 0 if the service is gone.
+    /// The max time to wait for the task's open connections before sending the stop signal. 0 if the service was removed.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
     /// The task counts as running only once it listens on a port. See `runs_when_listening` in `core/rollout.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
-    /// The node's generic resources that the task was given.
+    /// The node's generic resources that are assigned to the task.
     #[prost(message, repeated, tag = "14")]
     pub generic: Vec<GenericResource>,
     /// The swarm's default log driver, for a task whose spec names no driver.
     #[prost(message, optional, tag = "15")]
     pub default_log_driver: Option<Driver>,
-    /// Networks of the clients that may connect to the task's ports in host mode. If empty, everybody may.
+    /// The client networks that may connect to the task's host-mode ports. If empty, all clients may connect.
     #[prost(message, repeated, tag = "16")]
     pub allowed: Vec<Address>,
 }
@@ -415,7 +411,7 @@ pub struct GatewayItem {
     pub service_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
-    /// What the host names in the gateway's labels mean. See [`ExposedItem::hosts`].
+    /// The resolved host names of the gateway's labels. See [`ExposedItem::hosts`].
     #[prost(btree_map = "string, message", tag = "3")]
     pub hosts: BTreeMap<String, HostItem>,
 }
@@ -433,13 +429,13 @@ pub struct ExposedItem {
     /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no overlay network.
     #[prost(string, tag = "4")]
     pub network_id: String,
-    /// Empty: the service is in no stack.
+    /// The name of the service's stack. Empty if the service is not part of a stack.
     #[prost(string, tag = "5")]
     pub stack: String,
-    /// What the host names in the labels mean, by name in lower case. Names outside of the swarm are absent.
+    /// The resolved host names of the labels, keyed by lower-case name. Names outside the swarm are omitted.
     #[prost(btree_map = "string, message", tag = "6")]
     pub hosts: BTreeMap<String, HostItem>,
-    /// Present if the service is on the network `host`.
+    /// How to reach the tasks, if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
     pub on_host: Option<OnHost>,
     /// The middlewares in the labels that must not resolve to another stack.
@@ -450,7 +446,7 @@ pub struct ExposedItem {
     pub bound_load_balancers: Vec<String>,
 }
 
-/// What a host name in a label means.
+/// The services or containers that a host name in a label resolves to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HostItem {
     /// The network on which the gateway reaches the services or containers with this name.
@@ -459,10 +455,10 @@ pub struct HostItem {
     /// The ids of the services or attachments with this name.
     #[prost(string, repeated, tag = "2")]
     pub ids: Vec<String>,
-    /// The names of the services or containers in `ids`, for users.
+    /// The names of the services or containers in `ids`, for display.
     #[prost(string, tag = "3")]
     pub meant: String,
-    /// Why the name cannot be used, for users. Empty if the name can be used.
+    /// A user-facing explanation of why the name cannot be used. Empty if it can be used.
     #[prost(string, tag = "4")]
     pub obstacle: String,
 }
@@ -470,10 +466,10 @@ pub struct HostItem {
 /// How the gateway reaches a service on the network `host`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct OnHost {
-    /// The tasks that take new requests.
+    /// The tasks that accept new requests.
     #[prost(message, repeated, tag = "1")]
     pub tasks: Vec<HostTask>,
-    /// Why the gateway must not send requests to the tasks, for users. Empty if nothing forbids that.
+    /// A user-facing explanation of why the gateway must not send requests to the tasks. Empty if it may send them.
     #[prost(string, tag = "2")]
     pub obstacle: String,
 }
@@ -497,7 +493,7 @@ pub struct CertificateItem {
     pub id: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// The chain and the key.
+    /// The certificate chain and the private key.
     #[prost(bytes = "bytes", tag = "3")]
     pub pem: Bytes,
 }
@@ -505,11 +501,16 @@ pub struct CertificateItem {
 /// Leaves out the key, because debug output ends up in logs.
 impl fmt::Debug for CertificateItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CertificateItem({}, {} bytes)", self.name, self.pem.len())
+        write!(
+            f,
+            "CertificateAssignment({}, {} bytes)",
+            self.name,
+            self.pem.len()
+        )
     }
 }
 
-/// What the gateway answers an ACME server that asks for a domain.
+/// The gateway's response to an ACME challenge for a domain.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ChallengeItem {
     #[prost(string, tag = "1")]
@@ -520,10 +521,10 @@ pub struct ChallengeItem {
     pub authorization: String,
 }
 
-/// A DNS zone that every node answers for.
+/// A DNS zone that every node serves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ZoneItem {
-    /// In lower case, without a dot at its end.
+    /// The zone's name in lower case, without a trailing dot.
     #[prost(string, tag = "1")]
     pub name: String,
 }
@@ -536,7 +537,7 @@ pub struct NamedItem {
     /// The service's names in each zone.
     #[prost(string, repeated, tag = "2")]
     pub names: Vec<String>,
-    /// The ports that are published in host mode. Only nodes with a task answer on these ports.
+    /// The ports that are published in host mode. Only nodes with a task serve these ports.
     #[prost(message, repeated, tag = "3")]
     pub host_ports: Vec<PortConfig>,
     /// Indexes of the nodes that run a task of the service.
@@ -544,7 +545,7 @@ pub struct NamedItem {
     pub nodes: Vec<u32>,
     #[prost(bool, tag = "5")]
     pub is_gateway: bool,
-    /// The labels that decide which hosts the gateway answers for: a service's routes, or the gateway's settings.
+    /// The labels that decide which hosts the gateway serves: a service's routes, or the gateway's settings.
     #[prost(btree_map = "string, string", tag = "6")]
     pub labels: Labels,
 }
@@ -557,7 +558,7 @@ pub struct EndedItem {
 }
 
 impl TaskItem {
-    /// Whether the task is on a network where the node's Engine gives out the address.
+    /// Whether the task is on a network whose addresses the node's Engine allocates.
     pub fn has_node_local_network(&self) -> bool {
         self.networks.iter().any(|network| network.addresses.is_empty())
     }
@@ -575,7 +576,7 @@ impl TaskItem {
         networks.map(|network| network.network_id.clone()).collect()
     }
 
-    /// Whether the task should stop. The desired state COMPLETE does not mean that: tasks of jobs have it while they run.
+    /// Whether the task should stop. This is false for the desired state COMPLETE, which tasks of jobs have while they run.
     pub fn is_leaving(&self) -> bool {
         self.desired_state > TaskState::Complete as i32
     }
@@ -588,7 +589,7 @@ impl TaskItem {
         }
     }
 
-    /// Swarm's name of the task's container.
+    /// The name that Swarm gives to the task's container.
     pub fn name(&self, node_id: &str) -> String {
         format!("{}.{}.{}", self.service.name, self.place(node_id), self.id)
     }

@@ -2,24 +2,24 @@
 
 use crate::{Moment, Role};
 
-/// Whom a certificate is for.
+/// The node that a certificate is issued to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub node_id: String,
     pub cluster_id: String,
-    /// 0 for a worker.
+    /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
-    /// A moment at which the swarm's state had this node with this Raft id.
+    /// A log position at which the swarm's state contained this node with this Raft id.
     pub since: Moment,
 }
 
-/// The fields of a node certificate on which decisions depend.
+/// The fields of a node certificate that Skep's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertNames {
     pub subject: Subject,
-    /// Unix seconds, by the swarm's clock.
+    /// The time of issue in Unix seconds, by the swarm's clock.
     pub issued: i64,
-    /// Unix seconds.
+    /// The expiry time in Unix seconds.
     pub not_after: i64,
     /// SHA-256 of the certificate's public key.
     pub key: Vec<u8>,

@@ -10,7 +10,7 @@ use crate::container::Driver;
 use crate::json::{Labels, is_empty};
 use crate::time::{Nanos, SECOND};
 
-/// A member that is absent or 0 has Swarm's default value ([`ClusterSpec::with_defaults`]).
+/// A field that is absent or 0 takes Swarm's default value ([`ClusterSpec::with_defaults`]).
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClusterSpec {
@@ -38,7 +38,7 @@ pub struct ClusterSpec {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Orchestration {
-    /// How many tasks each slot keeps, the live one included; negative: all.
+    /// The number of tasks that each slot keeps, including the live one. A negative value keeps all tasks.
     #[prost(int64, optional, tag = "1")]
     #[serde(rename = "TaskHistoryRetentionLimit", skip_serializing_if = "Option::is_none")]
     pub task_history_limit: Option<i64>,
@@ -78,7 +78,7 @@ pub struct CaConfig {
     #[prost(int64, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
     pub node_cert_expiry: Nanos,
-    /// Changing this number asks for a new root certificate.
+    /// Changing this number triggers a rotation of the root certificate.
     #[prost(uint64, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub force_rotate: u64,
@@ -100,7 +100,7 @@ pub struct EncryptionConfig {
 }
 
 impl ClusterSpec {
-    /// These settings with the defaults written out, as the API shows them (swarmkit manager/state/raft/raft.go, api/defaults).
+    /// Returns these settings with the defaults filled in, as the API shows them (swarmkit manager/state/raft/raft.go, api/defaults).
     pub fn with_defaults(&self) -> ClusterSpec {
         let mut spec = self.clone();
         spec.orchestration.task_history_limit.get_or_insert(5);

@@ -26,7 +26,7 @@ use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication,
 /// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
-    /// Proposer's time.
+    /// The current time by the proposer's clock.
     #[prost(int64, tag = "1")]
     pub now: Timestamp,
     #[prost(
@@ -34,21 +34,21 @@ pub struct Command {
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
     )]
     pub change: Option<Change>,
-    /// Distinguishes a repeated command from a new command with the same content.
+    /// The idempotency key, which distinguishes a retried command from a new command with the same content.
     #[prost(message, optional, tag = "30")]
     pub ticket: Option<Ticket>,
 }
 
-/// The number of a command.
+/// The unique id of a proposed command.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Ticket {
-    /// A random number that a manager draws at each start.
+    /// A random number that a manager generates each time it starts.
     #[prost(fixed64, tag = "1")]
     pub proposer: u64,
-    /// Counts the proposer's commands.
+    /// The sequence number of the command at its proposer.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// The proposer no longer needs the answers to commands with a lower number.
+    /// The lowest sequence number whose response the proposer still needs.
     #[prost(uint64, tag = "3")]
     pub first_waiting: u64,
 }
@@ -160,14 +160,14 @@ pub struct InitCluster {
     pub node: Node,
     #[prost(string, tag = "3")]
     pub ingress_network_id: String,
-    /// `10.255.0.0/16` unless told otherwise.
+    /// The subnet of the ingress network, `10.255.0.0/16` by default.
     #[prost(string, tag = "4")]
     pub ingress_subnet: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct UpdateCluster {
-    /// The version the client saw; 0 = unconditional (internal writers only).
+    /// The version that the client read. 0 makes the update unconditional, which only internal writers may do.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, optional, tag = "2")]
@@ -181,7 +181,7 @@ pub struct UpdateCluster {
     pub unlock_key: Option<String>,
     #[prost(bool, tag = "6")]
     pub rotate_unlock_key: bool,
-    /// Begins a rotation of the root certificate, and cancels any rotation that is under way.
+    /// If set, starts a rotation of the root certificate and cancels any rotation in progress.
     #[prost(message, optional, tag = "7")]
     pub root_rotation: Option<RootRotation>,
 }
@@ -191,10 +191,10 @@ pub struct UpdateCluster {
 pub struct ForceNewCluster {
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// `host:port`.
+    /// The manager's `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
-    /// Replaces [`Cluster::seen_key`], because nodes may have seen more of the log than this manager has.
+    /// The new [`Cluster::seen_key`]. The key is replaced because nodes may hold proofs for log entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub seen_key: Vec<u8>,
     /// The generation of a swarm that continued without this manager. The new generation is higher.
@@ -205,7 +205,7 @@ pub struct ForceNewCluster {
 /// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if another rotation has begun.
 #[derive(Clone, PartialEq, Message)]
 pub struct FinishRootRotation {
-    /// PEM of the root that takes over.
+    /// The new root certificate in PEM form.
     #[prost(string, tag = "1")]
     pub ca_cert: String,
     #[prost(string, tag = "2")]
@@ -214,7 +214,7 @@ pub struct FinishRootRotation {
     pub manager_token: String,
 }
 
-/// Answered with the numbers in [`Applied::node_index`] and [`Applied::raft_id`].
+/// Adds a node. The allocated numbers are returned in [`Applied::node_index`] and [`Applied::raft_id`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateNode {
     /// `apply` fills in `meta`, `index` and, for a manager, `raft_id`.
@@ -232,7 +232,7 @@ pub struct UpdateNode {
     pub spec: NodeSpec,
 }
 
-/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version rises only if a fact changes.
+/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version increases only if a fact changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportNode {
     #[prost(string, tag = "1")]
@@ -260,7 +260,7 @@ pub struct ReportNode {
     pub newest_level: Option<u32>,
     #[prost(message, optional, tag = "12")]
     pub renewed: Option<Renewed>,
-    /// The node leaves the swarm.
+    /// Whether the node is leaving the swarm.
     #[prost(bool, tag = "13")]
     pub leaves: bool,
     #[prost(int64, optional, tag = "14")]
@@ -269,19 +269,19 @@ pub struct ReportNode {
     pub is_cut_off: Option<bool>,
 }
 
-/// Applies later commands by the rules of this level. Refused while some node does not know the level.
+/// Raises the feature level, whose rules apply to all later commands. Rejected while any node does not support the level.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RaiseLevel {
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
 
-/// The node got a new certificate. Both fields are the SHA-256 of a public key.
+/// The keys of a certificate renewal. Both fields are the SHA-256 of a public key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Renewed {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
-    /// The key of the certificate with which the node asked for renewal.
+    /// The key of the certificate that the node used to request the renewal.
     #[prost(bytes = "vec", tag = "2")]
     pub former_key: Vec<u8>,
 }
@@ -306,10 +306,10 @@ pub struct CreateService {
 /// never see the service without its history: they would start a database on an empty volume, or run a finished job again.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportService {
-    /// `apply` takes the id, both specs, the published ports, the time of creation and `import`.
+    /// `apply` reads the id, both specs, the published ports, the creation time and `import`.
     #[prost(message, required, tag = "1")]
     pub service: Service,
-    /// Tasks that have ended, and the successors that wait for the nodes with their data.
+    /// The tasks that have ended, and their replacements, which wait for the nodes that hold their data.
     #[prost(message, repeated, tag = "2")]
     pub tasks: Vec<Task>,
 }
@@ -322,7 +322,7 @@ pub struct UpdateService {
     pub version: u64,
     #[prost(message, required, tag = "3")]
     pub spec: ServiceSpec,
-    /// Swap spec and previous spec instead of taking `spec`.
+    /// If set, `spec` is ignored, and the current and previous specs are swapped.
     #[prost(bool, tag = "4")]
     pub rollback: bool,
 }
@@ -347,7 +347,7 @@ pub struct RemoveNetwork {
     pub id: String,
 }
 
-/// The steps that the leader has planned. A step whose premise no longer holds is skipped, and the next round plans again.
+/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the next round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanTasks {
     #[prost(message, repeated, tag = "1")]
@@ -379,7 +379,7 @@ pub enum TaskAction {
     /// Tries again to allocate addresses for a task that got none when it was created.
     #[prost(string, tag = "7")]
     Allocate(String),
-    /// Gives up a task whose node has been down too long.
+    /// Marks a task as orphaned because its node has been down too long.
     #[prost(string, tag = "8")]
     Orphan(String),
     /// Rejects a task whose node no longer meets its constraints or lacks its resources.
@@ -408,16 +408,16 @@ pub struct CreateTask {
     pub desired_state: i32,
     #[prost(int64, tag = "5")]
     pub start_not_before: Timestamp,
-    /// The service's update watches the task, and counts an early end as a failure.
+    /// Whether an update created the task. The update monitors the task, and counts an early exit as a failure.
     #[prost(bool, tag = "6")]
     pub by_update: bool,
-    /// The slot's running task stays until the new task runs (start-first).
+    /// Whether the slot's old task keeps running until the new task runs (start-first).
     #[prost(bool, tag = "7")]
     pub beside: bool,
     /// The task's node, for a service that has one task on each node. Such a task has no slot.
     #[prost(string, tag = "8")]
     pub node_id: String,
-    /// The task replaces a running task on a crowded node (`skep.rebalance`).
+    /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub moves: bool,
     /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest run.
@@ -431,7 +431,7 @@ pub struct AssignTask {
     pub id: String,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// The node's generic resources that the task gets.
+    /// The node's generic resources that are assigned to the task.
     #[prost(message, repeated, tag = "3")]
     pub generic: Vec<GenericResource>,
 }
@@ -444,7 +444,7 @@ pub struct DesireTask {
     pub desired_state: i32,
 }
 
-/// A task of the gateway joins networks and leaves others, while it runs.
+/// Connects a running gateway task to some networks, and disconnects it from others.
 #[derive(Clone, PartialEq, Message)]
 pub struct ConnectTask {
     #[prost(string, tag = "1")]
@@ -472,17 +472,17 @@ pub struct SetUpdateStatus {
     /// The step is skipped unless the service has this version. 0 matches any version.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// Set when an update begins: the number of slots to replace.
+    /// The number of slots to replace. Set only when an update begins.
     #[prost(uint64, optional, tag = "4")]
     pub begins: Option<u64>,
-    /// Restores the previous spec. The service has no previous spec afterwards.
+    /// Whether to restore the previous spec. The service has no previous spec afterwards.
     #[prost(bool, tag = "5")]
     pub rollback: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportTasks {
-    /// Reports about tasks of other nodes are ignored.
+    /// The reporting node. Reports about tasks of other nodes are ignored.
     #[prost(string, tag = "1")]
     pub node_id: String,
     #[prost(message, repeated, tag = "2")]
@@ -497,14 +497,14 @@ pub struct TaskReport {
     pub status: TaskStatus,
 }
 
-/// Apply allocates the address; the answer carries it in [`Applied::address`].
+/// Attaches a plain container to a network. `apply` allocates the address, and returns it in [`Applied::address`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateAttachment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// Id or name.
+    /// The network's id or name.
     #[prost(string, tag = "3")]
     pub network: String,
     #[prost(string, repeated, tag = "4")]
@@ -538,7 +538,7 @@ pub struct UpdateAttachment {
     pub stopped: Option<bool>,
 }
 
-/// The answer of apply.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Message)]
 pub struct Applied {
     /// Raft index of the entry.
@@ -554,7 +554,7 @@ pub struct Applied {
     pub address: Option<Address>,
 }
 
-/// Why a command changed nothing. `message` is Swarm's text, without the `rpc error: ...` prefix.
+/// The reason why a command was rejected without changing anything. `message` is Swarm's text, without the `rpc error: ...` prefix.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Refused {
     #[prost(enumeration = "Code", tag = "1")]

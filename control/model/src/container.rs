@@ -9,7 +9,7 @@ use crate::json::{Labels, Word, Words, base64, is_empty};
 use crate::payload::{PayloadReference, configs, secrets};
 use crate::time::Nanos;
 
-/// moby api/types/swarm/container.go.
+/// Mirrors moby api/types/swarm/container.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerSpec {
@@ -81,7 +81,7 @@ pub struct ContainerSpec {
     #[prost(message, repeated, tag = "22")]
     #[serde(with = "configs", skip_serializing_if = "is_empty")]
     pub configs: Vec<PayloadReference>,
-    /// Always `default`: the other values are for Windows containers.
+    /// The isolation mode is always `default`, because the other values are for Windows containers.
     #[prost(string, tag = "23")]
     #[serde(skip_serializing_if = "is_empty")]
     pub isolation: String,
@@ -100,7 +100,7 @@ pub struct ContainerSpec {
     #[prost(int64, tag = "28")]
     #[serde(skip_serializing_if = "is_empty")]
     pub oom_score_adj: i64,
-    /// `X-Registry-Auth` of the create or update (PullOptions in swarmkit). The API never shows it.
+    /// The `X-Registry-Auth` header of the create or update request (PullOptions in swarmkit). The API never returns it.
     #[prost(string, optional, tag = "29")]
     #[serde(skip)]
     pub registry_auth: Option<String>,
@@ -110,7 +110,7 @@ pub struct ContainerSpec {
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Privileges {
-    /// Only for Windows containers, so always absent. The API shows it as `null`, as Swarm does.
+    /// This option is for Windows containers, so it is always absent. The API returns it as `null`, as Swarm does.
     #[prost(message, optional, tag = "1")]
     pub credential_spec: Option<CredentialSpec>,
     #[prost(message, optional, tag = "2")]
@@ -157,7 +157,7 @@ pub struct SelinuxContext {
 #[serde(rename_all = "PascalCase", default)]
 pub struct Seccomp {
     #[prost(enumeration = "SeccompMode", tag = "1")]
-    #[serde(with = "Words::<SeccompMode>")]
+    #[serde(with = "AsString::<SeccompMode>")]
     pub mode: i32,
     /// JSON text of a custom profile.
     #[prost(bytes = "bytes", tag = "2")]
@@ -186,7 +186,7 @@ impl Word for SeccompMode {
 #[serde(rename_all = "PascalCase", default)]
 pub struct AppArmor {
     #[prost(enumeration = "AppArmorMode", tag = "1")]
-    #[serde(with = "Words::<AppArmorMode>")]
+    #[serde(with = "AsString::<AppArmorMode>")]
     pub mode: i32,
 }
 
@@ -217,12 +217,12 @@ pub struct DnsConfig {
     pub options: Vec<String>,
 }
 
-/// moby api/types/mount/mount.go.
+/// Mirrors moby api/types/mount/mount.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Mount {
     #[prost(enumeration = "MountKind", tag = "1")]
-    #[serde(rename = "Type", with = "Words::<MountKind>")]
+    #[serde(rename = "Type", with = "AsString::<MountKind>")]
     pub kind: i32,
     #[prost(string, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
@@ -265,12 +265,12 @@ impl Word for MountKind {
 #[serde(rename_all = "PascalCase", default)]
 pub struct BindOptions {
     #[prost(enumeration = "Propagation", tag = "1")]
-    #[serde(with = "Words::<Propagation>", skip_serializing_if = "is_empty")]
+    #[serde(with = "AsString::<Propagation>", skip_serializing_if = "is_empty")]
     pub propagation: i32,
     #[prost(bool, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub non_recursive: bool,
-    /// Creates the source if it does not exist.
+    /// Whether to create the source if it does not exist.
     #[prost(bool, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub create_mountpoint: bool,
@@ -282,7 +282,7 @@ pub struct BindOptions {
     pub read_only_force_recursive: bool,
 }
 
-/// Whether mounts made later on the host show in the container, and the other way round.
+/// Whether later mounts on the host become visible in the container, and vice versa.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Propagation {
@@ -321,7 +321,7 @@ pub struct VolumeOptions {
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub subpath: String,
-    /// The `local` driver if the name is empty.
+    /// The volume driver. An empty name means the `local` driver.
     #[prost(message, required, tag = "4")]
     #[serde(rename = "DriverConfig", skip_serializing_if = "is_empty")]
     pub driver: Driver,
@@ -330,11 +330,11 @@ pub struct VolumeOptions {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct TmpfsOptions {
-    /// Bytes; 0 = without limit.
+    /// The size in bytes, or 0 for no limit.
     #[prost(int64, tag = "1")]
     #[serde(rename = "SizeBytes", skip_serializing_if = "is_empty")]
     pub size: i64,
-    /// Permissions; 0 = the Engine's default.
+    /// The permission bits, or 0 for the Engine's default.
     #[prost(uint32, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub mode: u32,
@@ -343,7 +343,7 @@ pub struct TmpfsOptions {
     pub options: Vec<TmpfsOption>,
 }
 
-/// A flag, or a name and its value.
+/// A tmpfs mount option: either a flag, or a name and a value.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(transparent)]
 pub struct TmpfsOption {
@@ -377,11 +377,11 @@ pub struct Driver {
     pub options: Labels,
 }
 
-/// moby api/types/container HealthConfig. A member that is zero or empty has the image's value, or else the Engine's default.
+/// Mirrors `HealthConfig` in moby api/types/container. A field that is zero or empty takes the image's value, or else the Engine's default.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HealthConfig {
-    /// `NONE`, or `CMD` with arguments, or `CMD-SHELL` with a line.
+    /// The check to run: `NONE`, `CMD` with arguments, or `CMD-SHELL` with a command line.
     #[prost(string, repeated, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
     pub test: Vec<String>,

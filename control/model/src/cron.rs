@@ -7,14 +7,13 @@ use prost::{Enumeration, Message};
 use crate::json::Word;
 use crate::time::Timestamp;
 
-/// Only for services with a schedule.
+/// The cron state of a service. Only services with a schedule have one.
 #[derive(Clone, PartialEq, Message)]
 pub struct CronStatus {
-    /// The newest scheduled time that was decided. No later decision may concern this time or an earlier time. Until the first decision,
-    /// this is the time at which the schedule came into force.
+    /// The latest scheduled time that was handled. Neither this time nor an earlier one is ever handled again. Initially, this is the time at which the schedule took effect.
     #[prost(int64, tag = "1")]
     pub decided: Timestamp,
-    /// Oldest first.
+    /// The recent runs, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub runs: Vec<Run>,
 }
@@ -29,20 +28,20 @@ impl CronStatus {
 /// A run, or a series of scheduled times without a run.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Run {
-    /// The scheduled time. For a run that was started by hand, the time of the request.
+    /// The scheduled time. For a manually started run, this is the time of the request.
     #[prost(int64, tag = "1")]
     pub tick: Timestamp,
-    /// The first of several consecutive times without a run. `tick` is the last of these times.
+    /// For a series of scheduled times without a run, the first of these times. `tick` is the last.
     #[prost(int64, tag = "2")]
     pub first_tick: Timestamp,
     #[prost(bool, tag = "3")]
     pub by_hand: bool,
     #[prost(enumeration = "RunState", tag = "4")]
     pub state: i32,
-    /// 0 if the run never started.
+    /// When the run started, or 0 if it never started.
     #[prost(int64, tag = "5")]
     pub started_at: Timestamp,
-    /// 0 until the run has ended.
+    /// When the run ended, or 0 if it has not ended.
     #[prost(int64, tag = "6")]
     pub ended_at: Timestamp,
     /// Why the run did not complete.
@@ -63,7 +62,7 @@ pub enum RunState {
     Replaced = 3,
     /// No run started, because the previous run had not ended.
     Skipped = 4,
-    /// No run started, because no manager led the swarm in time.
+    /// No run started, because the swarm had no leader at the time.
     Missed = 5,
 }
 
@@ -84,13 +83,13 @@ impl Word for RunState {
 pub struct RunService {
     #[prost(string, tag = "1")]
     pub service_id: String,
-    /// RUNNING starts a run.
+    /// The run's new state. RUNNING starts a run.
     #[prost(enumeration = "RunState", tag = "2")]
     pub state: i32,
-    /// The scheduled time to decide, which must be later than all decided times. 0 for a run that is started by hand.
+    /// The scheduled time to handle, which must be later than all handled times. 0 for a manually started run.
     #[prost(int64, tag = "3")]
     pub tick: Timestamp,
-    /// The first of several times without a run.
+    /// For a series of scheduled times without a run, the first of these times.
     #[prost(int64, tag = "4")]
     pub first_tick: Timestamp,
     /// The iteration of the run that ended.
@@ -111,7 +110,7 @@ pub struct RunService {
 pub enum Concurrency {
     /// The old run continues, and no new run starts.
     Forbid = 0,
-    /// The old run continues beside the new run.
+    /// The old and the new run execute concurrently.
     Allow = 1,
     /// The old run is stopped.
     Replace = 2,

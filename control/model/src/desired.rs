@@ -1,5 +1,4 @@
-//! Holds the tasks, networks and other items that the managers assigned to this node. Rejects an update that is based on a different
-//! version of this set ("assignments apply to index"). Also decides when the node counts as ready after a join.
+//! Holds the tasks, networks and other objects that the managers assigned to this node. Rejects an update that is based on a different version of this set ("assignments apply to index"). Also decides when the node counts as ready after a join.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use crate::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskI
 /// The statuses that this node reports for its tasks, by task id.
 pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 
-/// The items that are assigned to this node, at one index. Cheap to clone.
+/// This node's assignments at one Raft index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Desired {
     /// This node's id; empty while it is in no swarm.
@@ -22,7 +21,7 @@ pub struct Desired {
     pub complete: bool,
 }
 
-/// The message does not fit the set this node has: the stream starts anew.
+/// An update does not apply to this node's set, so the stream must restart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("assignments apply to index {applies_to}, this node has {have}")]
 pub struct Mismatch {
@@ -31,7 +30,7 @@ pub struct Mismatch {
 }
 
 impl Desired {
-    /// The set after one message of the stream.
+    /// Returns the set that results from one message of the stream.
     ///
     /// # Errors
     /// [`Mismatch`] when the changes belong to another set, or when no COMPLETE set came first.

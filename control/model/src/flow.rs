@@ -19,11 +19,11 @@ pub struct Flow {
     pub protocol: String,
     /// Name of the overlay network; empty for published ports.
     pub network: String,
-    /// Why the packets were dropped, as `skep net drops` names the reason. Empty if they were not dropped.
+    /// The drop reason, as `skep net drops` shows it. Empty if the packets were not dropped.
     pub dropped: String,
-    /// Nothing listens on the port of `to`. The counted packets are the answers with which `to` refused the connection.
+    /// Whether nothing listens on the port of `to`. The counted packets are then the replies with which `to` refused the connection.
     pub refused: bool,
-    /// Estimated from samples.
+    /// The number of packets, estimated from samples.
     pub packets: u64,
     pub bytes: u64,
 }

@@ -2,7 +2,7 @@
 //!
 //! Raft and node numbers come from counters in the replicated state and are never reused.
 
-/// Number of a Raft member. Never reused: a wiped manager that joins again gets a new one.
+/// The id of a Raft member. Ids are never reused: a wiped manager that joins again gets a new one.
 pub type RaftId = u64;
 
 /// Length of an object id.

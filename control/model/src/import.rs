@@ -1,4 +1,4 @@
-//! What the managers remember about a service that was imported from Docker Swarm. `core/imported.rs` has the rules.
+//! The stored state of a service that was imported from Docker Swarm. `core/imported.rs` has the rules.
 
 use prost::Message;
 
@@ -16,7 +16,7 @@ pub struct ServiceImport {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ImportPin {
-    /// Unused for a global service.
+    /// The task's slot. Unused for a global service.
     #[prost(uint64, tag = "1")]
     pub slot: u64,
     #[prost(string, tag = "2")]

@@ -1,22 +1,22 @@
 //! The stored settings of an ingress address. They include the interface, the constraints, and the nodes that may hold the address or
 //! grant its lease. `core/plan/ingress.rs` chooses these nodes.
 //!
-//! An ingress address outlives the node that holds it. The current holder is not stored: the nodes agree on it among themselves.
+//! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among themselves.
 
 use prost::Message;
 
 use crate::object::Meta;
 
-/// What a user asks for.
+/// The user's settings for a floating IP.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct IngressAddressSpec {
-    /// CIDR text, e.g. `192.168.50.100/24`.
+    /// The address in CIDR notation, such as `192.168.50.100/24`.
     #[prost(string, tag = "1")]
     pub address: String,
     /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
     #[prost(string, tag = "2")]
     pub interface: String,
-    /// Placement constraints that an owner meets.
+    /// The placement constraints that every owner must meet.
     #[prost(string, repeated, tag = "3")]
     pub constraints: Vec<String>,
 }
@@ -29,20 +29,19 @@ pub struct IngressAddress {
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
     pub spec: IngressAddressSpec,
-    /// The number that names the address in probes. Numbers are never reused.
+    /// The number that identifies the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "4")]
     pub index: u32,
-    /// Rises with every change of owners or observers; 0 before the first.
+    /// A counter that starts at 0, and is incremented whenever the owners or observers change.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
-    /// Indexes of the nodes that may hold the address, best first.
+    /// The indexes of the nodes that may hold the address, in order of preference.
     #[prost(uint32, repeated, tag = "6")]
     pub owners: Vec<u32>,
-    /// Indexes of the nodes whose majority grants the lease, in rising order.
+    /// The indexes of the nodes that grant the lease by majority, in ascending order.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// Index of the node that a user moved the address to. The planner does not move such an address for an even spread. 0 once that node
-    /// is no longer the first owner.
+    /// The index of the node that a user moved the address to. The planner does not rebalance such an address. Reset to 0 when that node is no longer the first owner.
     #[prost(uint32, tag = "8")]
     pub moved_to: u32,
 }
@@ -61,7 +60,7 @@ pub struct RemoveIngressAddress {
     pub id: String,
 }
 
-/// The ranks that the leader has planned. A rank whose premise no longer holds is skipped, and the next round plans again.
+/// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the next round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankIngressAddresses {
     #[prost(message, repeated, tag = "1")]
@@ -72,7 +71,7 @@ pub struct RankIngressAddresses {
 pub struct IngressRank {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The address's epoch when the rank was planned.
+    /// The address's epoch when the ranking was planned.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(uint32, repeated, tag = "3")]
@@ -81,7 +80,7 @@ pub struct IngressRank {
     pub observers: Vec<u32>,
 }
 
-/// Makes a node the first owner.
+/// Makes a node the preferred owner of a floating IP.
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveIngressAddress {
     #[prost(string, tag = "1")]

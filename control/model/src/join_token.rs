@@ -13,12 +13,12 @@ pub struct JoinToken {
     /// The role of a node that joins with this token.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
-    /// SHA-256 of the token's text, which is shown once and stored nowhere.
+    /// The SHA-256 of the token. The token itself is shown once, and never stored.
     #[prost(bytes = "vec", tag = "3")]
     pub digest: Vec<u8>,
     #[prost(int64, tag = "4")]
     pub created_at: Timestamp,
-    /// 0 if the token never expires.
+    /// When the token expires, or 0 if it never does.
     #[prost(int64, tag = "5")]
     pub expires_at: Timestamp,
     /// How many more nodes may join with this token. Absent if there is no limit.

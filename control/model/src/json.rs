@@ -1,5 +1,4 @@
-//! Helpers for the API's JSON format. They omit empty members, write enums as words such as `on-failure`, and encode data as base64.
-//! Unknown words and invalid base64 are errors. `control/src/api/core/json.rs` parses the JSON of requests.
+//! Helpers for the API's JSON format. They omit empty fields, write enums as strings such as `on-failure`, and encode data as base64. Unknown enum strings and invalid base64 are errors. `control/src/api/core/json.rs` parses the JSON of requests.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -9,19 +8,19 @@ use serde::{Deserialize, Deserializer, Serializer};
 
 pub type Labels = BTreeMap<String, String>;
 
-/// For `skip_serializing_if`: Go's `omitempty`.
+/// Implements Go's `omitempty`, for use with `skip_serializing_if`.
 pub fn is_empty<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// An enumeration whose values the API writes as words.
+/// An enum whose values the API writes as strings.
 pub trait Word: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 'static {
-    /// What the error for an unknown word calls the enumeration.
+    /// The enum's name in the error message for an unknown string.
     const NAME: &'static str;
     const WORDS: &'static [(Self, &'static str)];
-    /// Whether an absent or empty word means the first value.
+    /// Whether an absent or empty string means the first variant.
     const MAY_BE_EMPTY: bool = true;
-    /// Whether `HOST` means `host`.
+    /// Whether parsing is case-insensitive.
     const IN_ANY_CASE: bool = true;
 
     fn word(self) -> &'static str {
@@ -41,13 +40,13 @@ pub trait Word: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 'static 
         found.map(|(value, _)| *value)
     }
 
-    /// Swarm's text for an unknown word.
+    /// Returns Swarm's error message for an unknown string.
     fn refusal(text: &str) -> String {
         format!("invalid {}: {text:?}", Self::NAME)
     }
 }
 
-/// For `#[serde(with = "Words::<T>")]` on an enumeration, which prost stores as a number.
+/// Serializes an enum that prost stores as a number as a string. Use it with `#[serde(with = "AsString::<T>")]`.
 pub struct Words<W>(PhantomData<W>);
 
 impl<W: Word> Words<W> {
@@ -63,14 +62,14 @@ impl<W: Word> Words<W> {
     }
 }
 
-/// For `#[serde(with = "base64")]`: bytes as Go writes them.
+/// Serializes bytes as base64, as Go does. Use it with `#[serde(with = "base64")]`.
 pub mod base64 {
     use base64::engine::general_purpose::STANDARD;
     use base64::{DecodeError, Engine};
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Line ends are skipped, as Go's decoder does.
+    /// Skips line breaks, as Go's decoder does.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
         let text = String::deserialize(deserializer)?;
         let text: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();

@@ -1,5 +1,4 @@
-//! The measurements of a node and its tasks (`GET /skep/measure`). Each counter runs from the start of the host or container, and only
-//! grows. A client computes rates by comparing two answers. Other versions of Skep may send more or fewer fields.
+//! Resource usage statistics of a node and its tasks (`GET /skep/measure`). Each counter is cumulative since the start of the host or container. A client computes rates by comparing two responses. Other versions of Skep may send more or fewer fields.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use crate::Timestamp;
 pub struct Measure {
     pub at: Timestamp,
     pub host: HostMeasure,
-    /// The tasks whose container runs, by task id.
+    /// The statistics of the tasks with a running container, by task id.
     pub tasks: BTreeMap<String, TaskMeasure>,
     /// Packets that the node's eBPF programs dropped, by reason.
     pub drops: BTreeMap<String, u64>,
@@ -24,24 +23,24 @@ pub struct Measure {
 pub struct HostMeasure {
     pub started_at: Timestamp,
     pub cpus: u32,
-    /// Time that all processors together were busy.
+    /// The total busy time of all CPUs.
     pub cpu: u64,
     /// The load average of the last minute.
     pub load: f64,
     pub memory: u64,
-    /// What new processes could get without swapping.
+    /// The memory that new processes can use without swapping.
     pub memory_available: u64,
     pub swap: u64,
     pub swap_free: u64,
-    /// `received` and `sent` are sums over all network cards.
+    /// `received` and `sent` are sums over all network interfaces.
     pub received: u64,
     pub sent: u64,
-    /// The traffic of each network card, by name.
+    /// The traffic of each network interface, by name.
     pub cards: BTreeMap<String, CardMeasure>,
     /// `read` and `written` are sums over all disks.
     pub read: u64,
     pub written: u64,
-    /// The disks that the agent and Docker use, by folder.
+    /// The disks that the agent and Docker use, by directory.
     pub disks: BTreeMap<String, DiskMeasure>,
 }
 
@@ -59,14 +58,14 @@ pub struct DiskMeasure {
     pub available: u64,
 }
 
-/// Sizes are in bytes, times in nanoseconds. What the kernel does not count for the container is absent.
+/// Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskMeasure {
     pub cpu: Option<u64>,
     /// Memory in use, as `docker stats` counts it: without page cache that the kernel can reclaim at once.
     pub memory: Option<u64>,
-    /// `None`: no limit.
+    /// The memory limit, or `None` if there is no limit.
     pub memory_limit: Option<u64>,
     /// `received` and `sent` are sums over the container's interfaces, without loopback.
     pub received: Option<u64>,

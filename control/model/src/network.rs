@@ -12,9 +12,9 @@ use crate::json::{Labels, is_empty};
 pub const OVERLAY: &str = "overlay";
 /// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer headers.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
-/// An endpoint with this driver option gets no default route, because the container has one through a network of its node.
+/// Driver option: the endpoint gets no default route, because the container already has one through a node-local network.
 pub const NO_GATEWAY_OPTION: &str = "com.docker.skep.no-gateway";
-/// The Docker network, and usually the interface, on which a host sees its containers on overlay networks.
+/// The name of the Docker network, and usually of the interface, that connects a host to its containers on overlay networks.
 pub const GWBRIDGE: &str = "docker_gwbridge";
 /// Driver option with the network's VNI, as in Swarm's overlay driver.
 pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
@@ -26,7 +26,7 @@ pub struct NetworkSpec {
     pub name: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
-    /// Empty means `overlay`.
+    /// The network driver. An empty name means `overlay`.
     #[prost(string, tag = "3")]
     pub driver: String,
     #[prost(btree_map = "string, string", tag = "4")]
@@ -72,7 +72,7 @@ pub struct Ipam {
     pub configs: Vec<IpamConfig>,
 }
 
-/// Texts as the user wrote them; validated on create.
+/// The address settings of one subnet, as the user wrote them. They are validated when the network is created.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IpamConfig {
@@ -85,7 +85,7 @@ pub struct IpamConfig {
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub gateway: String,
-    /// Addresses of the subnet that the swarm gives to nobody (`--aux-address`). Their names are only for users.
+    /// The addresses of the subnet that the swarm never allocates (`--aux-address`). Their names are informational only.
     #[prost(btree_map = "string, string", tag = "4")]
     #[serde(
         rename = "AuxiliaryAddresses",
@@ -104,13 +104,12 @@ impl IpamConfig {
 }
 
 impl NetworkSpec {
-    /// Whether each node makes its own network of this name, with another driver (`macvlan`, `bridge`). The swarm then
-    /// allocates nothing: the node's Engine gives the addresses.
+    /// Whether each node creates its own network of this name, with a driver such as `macvlan` or `bridge`. The node's Engine then allocates the addresses, and the swarm allocates nothing.
     pub fn is_node_local(&self) -> bool {
         !matches!(self.driver.as_str(), "" | OVERLAY)
     }
 
-    /// The subnets asked for.
+    /// The subnets that the user requested.
     pub fn subnets(&self) -> &[IpamConfig] {
         self.ipam.as_ref().map_or(&[], |ipam| &ipam.configs)
     }

@@ -39,7 +39,7 @@ pub struct Cluster {
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
     pub spec: ClusterSpec,
-    /// Pools for networks that ask for no subnet; 10.0.0.0/8 if empty.
+    /// The address pools for networks that specify no subnet. If empty, 10.0.0.0/8 is used.
     #[prost(string, repeated, tag = "4")]
     pub default_address_pools: Vec<String>,
     /// Prefix length of a subnet taken from a pool; 24 by default.
@@ -54,7 +54,7 @@ pub struct Cluster {
     /// PEM of the root certificate.
     #[prost(string, tag = "8")]
     pub root_ca_cert: String,
-    /// PEM of the root's private key (records are sealed at rest).
+    /// The root's private key in PEM form. Records are encrypted at rest.
     #[prost(string, tag = "9")]
     pub root_ca_key: String,
     #[prost(string, tag = "10")]
@@ -64,37 +64,37 @@ pub struct Cluster {
     /// The key that nodes sign their probes with; 32 bytes.
     #[prost(bytes = "vec", tag = "12")]
     pub probe_key: Vec<u8>,
-    /// Seed of the rendezvous rows of services created from now on.
+    /// The rendezvous hashing seed for the rows of newly created services.
     #[prost(uint64, tag = "13")]
     pub mesh_seed: u64,
-    /// `SWMKEY-1-...` while managers are locked, else empty.
+    /// The unlock key (`SWMKEY-1-...`) if autolock is on. Empty otherwise.
     #[prost(string, tag = "14")]
     pub unlock_key: String,
     /// The new root certificate, while a rotation is under way.
     #[prost(message, optional, tag = "15")]
     pub root_rotation: Option<RootRotation>,
-    /// The version of the rules by which commands are applied ([`skep_orchestrator::level`]).
+    /// The feature level, which selects the rules for applying commands ([`crate::core::level`]).
     #[prost(uint32, tag = "16")]
     pub level: u32,
-    /// Since when every node knows a later level. 0 while some node does not.
+    /// The time since which all nodes have supported a higher feature level. 0 while any node does not.
     #[prost(int64, tag = "17")]
     pub next_level_since: Timestamp,
-    /// The key that seals each [`crate::Seen`], so that nodes cannot forge it; 32 bytes.
+    /// The 32-byte key that signs each [`super::Seen`], so that nodes cannot forge one.
     #[prost(bytes = "vec", tag = "18")]
     pub seen_key: Vec<u8>,
-    /// Set if the swarm was restored from one manager's data.
+    /// The details of the restore, if the swarm was restored from one manager's data.
     #[prost(message, optional, tag = "19")]
     pub restored: Option<Restored>,
-    /// Rises whenever a manager continues without the other managers. See [`crate::trust::Moment`].
+    /// A counter that increases whenever a manager continues without the other managers. See [`super::trust::Moment`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
     /// The tokens of `skep swarm token`, in addition to `worker_token` and `manager_token`.
     #[prost(message, repeated, tag = "21")]
     pub join_tokens: Vec<JoinToken>,
-    /// Set while the probe key is being replaced.
+    /// The state of the probe key rotation, while one is in progress.
     #[prost(message, optional, tag = "22")]
     pub probe_key_change: Option<ProbeKeyChange>,
-    /// A node that knows the probe keys has left or was removed, so a new key is due.
+    /// Whether a node that knows the probe keys has left or was removed. The key must then be rotated.
     #[prost(bool, tag = "23")]
     pub is_probe_key_exposed: bool,
     /// The spec of the gateway's service while the gateway is off. `skep gateway on` starts from it.
@@ -107,7 +107,7 @@ pub struct Cluster {
 pub struct Restored {
     #[prost(int64, tag = "1")]
     pub at: Timestamp,
-    /// Time of the newest change that the manager knew.
+    /// The time of the newest change in the restored data.
     #[prost(int64, tag = "2")]
     pub newest: Timestamp,
 }
@@ -115,10 +115,10 @@ pub struct Restored {
 /// The new root, which replaces the old root once it has signed every node's certificate (swarmkit api/types.proto RootRotation).
 #[derive(Clone, PartialEq, Message)]
 pub struct RootRotation {
-    /// PEM.
+    /// The new root certificate in PEM form.
     #[prost(string, tag = "1")]
     pub ca_cert: String,
-    /// PEM.
+    /// The new root's private key in PEM form.
     #[prost(string, tag = "2")]
     pub ca_key: String,
     /// The new root's key signed by the old root, in PEM. With this, a node that trusts only the old root can verify new certificates.
@@ -128,7 +128,7 @@ pub struct RootRotation {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Node {
-    /// CN of the node's certificate.
+    /// The node's id, which is also the CN of its certificate.
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, required, tag = "2")]
@@ -137,7 +137,7 @@ pub struct Node {
     pub spec: NodeSpec,
     #[prost(uint32, tag = "4")]
     pub index: u32,
-    /// 0 for a worker.
+    /// The node's Raft id, or 0 for a worker.
     #[prost(uint64, tag = "5")]
     pub raft_id: u64,
     /// `host:port` for Raft and node RPC. Empty for a worker.
@@ -158,16 +158,16 @@ pub struct Node {
     /// When the node was marked down. 0 while the node is not down.
     #[prost(int64, tag = "12")]
     pub down_since: Timestamp,
-    /// SHA-256 of the PEM of the trusted roots that the node was last given.
+    /// The SHA-256 of the trusted root certificates (in PEM form) that the node last received.
     #[prost(bytes = "vec", tag = "13")]
     pub trust_digest: Vec<u8>,
-    /// SHA-256 of the PEM of the root that signed the node's certificate.
+    /// The SHA-256 of the root certificate (in PEM form) that signed the node's certificate.
     #[prost(bytes = "vec", tag = "14")]
     pub issuer_digest: Vec<u8>,
-    /// The newest level that the node's version of Skep knows.
+    /// The highest feature level that the node's version of Skep supports.
     #[prost(uint32, tag = "15")]
     pub newest_level: u32,
-    /// Raft index of the last change that a user asked for.
+    /// The Raft index of the last change that a user requested.
     #[prost(uint64, tag = "16")]
     pub asked_version: u64,
     /// SHA-256 of the public key in the node's latest certificate.
@@ -176,10 +176,10 @@ pub struct Node {
     /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if the latest never arrived.
     #[prost(bytes = "vec", tag = "18")]
     pub former_key: Vec<u8>,
-    /// The node has announced that it leaves the swarm, and will not come back.
+    /// Whether the node has announced that it is leaving the swarm permanently.
     #[prost(bool, tag = "19")]
     pub has_left: bool,
-    /// Seconds that the node's clock is ahead of most other clocks. Negative if the clock is behind, 0 if the clock is about right.
+    /// How far the node's clock is ahead of most other clocks, in seconds. Negative if the clock is behind, 0 if it is about right.
     #[prost(int64, tag = "20")]
     pub clock_ahead_s: i64,
     /// The node has had a session with a leader. A node that never opens a session is removed after a while.
@@ -188,10 +188,10 @@ pub struct Node {
     /// The id of the [`JoinToken`] that the node joined with. Empty for the worker or manager token.
     #[prost(string, tag = "22")]
     pub join_token: String,
-    /// Overlay networks do not work between this node and most of the nodes that it tests.
+    /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_cut_off: bool,
-    /// The node's role in the Docker swarm that it came from, until its host has joined and opened a session.
+    /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub awaited_as: Option<i32>,
 }
@@ -223,35 +223,35 @@ pub struct NodeDescription {
     pub platform: Option<Platform>,
     #[prost(int64, tag = "3")]
     pub nano_cpus: i64,
-    /// Bytes.
+    /// The node's memory in bytes.
     #[prost(int64, tag = "4")]
     pub memory: i64,
     #[prost(string, tag = "5")]
     pub engine_version: String,
     #[prost(btree_map = "string, string", tag = "6")]
     pub engine_labels: Labels,
-    /// `Type/Name` pairs, e.g. `Network/bridge`.
+    /// The Engine's plugins as `Type/Name` pairs, such as `Network/bridge`.
     #[prost(string, repeated, tag = "7")]
     pub plugins: Vec<String>,
     /// Whether packets with another node's source address arrive at this node. Mode `dsr` of published ports needs that.
     #[prost(enumeration = "Dsr", tag = "8")]
     pub dsr: i32,
-    /// The result of the `dsr` test, for users. Empty until there is a result.
+    /// A user-facing description of the `dsr` test's result. Empty until there is a result.
     #[prost(string, tag = "9")]
     pub dsr_text: String,
     /// The generic resources in the Engine's configuration.
     #[prost(message, repeated, tag = "10")]
     pub generic: Vec<GenericResource>,
-    /// The largest IP packet, in bytes, that the node can receive through a tunnel in one piece. 0 if unknown.
+    /// The largest IP packet, in bytes, that the node can receive through a tunnel without fragmentation. 0 if unknown.
     #[prost(uint32, tag = "11")]
     pub mtu: u32,
     /// The public keys with which other nodes encrypt packets for this node.
     #[prost(message, repeated, tag = "12")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// The networks that the node reaches without the swarm, as CIDR texts. Automatically chosen subnets avoid these networks.
+    /// The networks that the node reaches without the swarm, in CIDR notation. Automatically chosen subnets avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
-    /// Absent if the node has no ingress hook.
+    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
     /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty otherwise.
@@ -262,15 +262,15 @@ pub struct NodeDescription {
 /// A node's public WireGuard key. A node has two keys while a new key replaces the old key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TunnelKey {
-    /// 0 or 1. Each key pair has its own device, whose address and port follow from the slot.
+    /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the slot.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// 32 bytes.
+    /// The 32-byte public key.
     #[prost(bytes = "vec", tag = "2")]
     pub public_key: Vec<u8>,
 }
 
-/// The result of a node's probes with a foreign source address.
+/// The result of a node's probes with another node's source address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Dsr {
@@ -290,13 +290,13 @@ pub struct Service {
     pub spec: ServiceSpec,
     #[prost(message, optional, tag = "4")]
     pub previous_spec: Option<ServiceSpec>,
-    /// Ports as allocated (published port chosen where the spec says 0).
+    /// The allocated ports. Where the spec has the published port 0, this list has the chosen port.
     #[prost(message, repeated, tag = "5")]
     pub ports: Vec<PortConfig>,
     /// In VIP mode, one address for each network and address family. The ingress network counts if the mesh publishes a port.
     #[prost(message, repeated, tag = "6")]
     pub vips: Vec<VirtualIp>,
-    /// How rows of this service's published ports are computed; fixed from its creation.
+    /// The parameters for computing the load-balancing rows of the published ports. They never change after the service is created.
     #[prost(message, required, tag = "7")]
     pub rows: RowsSpec,
     /// Raft index of the last change of `spec` (swarmkit's SpecVersion).
@@ -307,19 +307,19 @@ pub struct Service {
     /// The progress of the current or last update. Absent until the update begins.
     #[prost(message, optional, tag = "10")]
     pub update_progress: Option<UpdateProgress>,
-    /// Only for jobs.
+    /// The job's status. Absent unless the service is a job.
     #[prost(message, optional, tag = "11")]
     pub job: Option<JobStatus>,
-    /// Raft index of the last change that a user asked for.
+    /// The Raft index of the last change that a user requested.
     #[prost(uint64, tag = "12")]
     pub asked_version: u64,
-    /// Set while the service has a schedule. Such a service has a `job` in every mode.
+    /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
     /// The names in the service's route labels that have resolved inside its stack. See `core/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
-    /// Set if the service was imported from Docker Swarm.
+    /// The import state, if the service was imported from Docker Swarm.
     #[prost(message, optional, tag = "20")]
     pub import: Option<crate::import::ServiceImport>,
 }
@@ -329,7 +329,7 @@ pub struct Service {
 pub struct RouteName {
     #[prost(enumeration = "RouteNameKind", tag = "1")]
     pub kind: i32,
-    /// As written in the label, in lower case.
+    /// The name from the label, converted to lower case.
     #[prost(string, tag = "2")]
     pub name: String,
 }
@@ -344,7 +344,7 @@ pub enum RouteNameKind {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UpdateStatus {
-    /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused`, `rollback_completed`.
+    /// One of `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` and `rollback_completed`.
     #[prost(string, tag = "1")]
     pub state: String,
     #[prost(int64, optional, tag = "2")]
@@ -355,10 +355,10 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
-/// How often a job was run. Every update of the service runs the job again, unless the service has a schedule.
+/// How many times a job has run. Every update of the service runs the job again, unless the service has a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct JobStatus {
-    /// 0 at first.
+    /// The number of the current run, starting at 0.
     #[prost(uint64, tag = "1")]
     pub iteration: u64,
     #[prost(int64, tag = "2")]
@@ -391,48 +391,48 @@ pub struct Task {
     pub meta: Meta,
     #[prost(string, tag = "3")]
     pub service_id: String,
-    /// Name and labels of the service when the task was made (`ServiceAnnotations` in swarmkit).
+    /// The name and labels of the service when the task was created (`ServiceAnnotations` in swarmkit).
     #[prost(message, required, tag = "4")]
     pub service: Shared<Annotations>,
     #[prost(uint64, tag = "5")]
     pub slot: u64,
-    /// Empty until scheduled.
+    /// The task's node. Empty until the task is scheduled.
     #[prost(string, tag = "6")]
     pub node_id: String,
     #[prost(message, required, tag = "7")]
     pub spec: Shared<TaskSpec>,
     #[prost(uint64, tag = "8")]
     pub spec_version: u64,
-    /// Written by managers only.
+    /// Only managers write the desired state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub desired_state: i32,
-    /// Written by the node once the task is assigned to it; only moves forward.
+    /// The observed status, which the node writes once the task is assigned to it. The state only moves forward.
     #[prost(message, required, tag = "10")]
     pub status: TaskStatus,
     #[prost(message, repeated, tag = "11")]
     pub networks: Vec<NetworkAttachment>,
-    /// The endpoint's ports when the task was made.
+    /// The ports of the service's endpoint when the task was created.
     #[prost(message, repeated, tag = "12")]
     pub ports: Vec<PortConfig>,
-    /// Raft index at which the task left the tables (desired state above RUNNING); 0 before.
+    /// The Raft index at which the task was removed from the datapath tables, because its desired state went above RUNNING. 0 until then.
     #[prost(uint64, tag = "13")]
     pub withdrawn_at: u64,
-    /// Endpoint mode and ports of the service when the task was made: a change makes the task dirty.
+    /// The service's endpoint mode and ports when the task was created. If they change, the task becomes dirty.
     #[prost(message, optional, tag = "14")]
     pub endpoint: Option<EndpointSpec>,
-    /// When a delayed restart may begin: desired state goes READY -> RUNNING then. 0 = no delay.
+    /// The earliest time of a delayed restart, at which the desired state changes from READY to RUNNING. 0 if there is no delay.
     #[prost(int64, tag = "15")]
     pub start_not_before: Timestamp,
     /// The [`UpdateProgress::number`] of the update that watches this task for failure. 0 if no update does.
     #[prost(uint64, tag = "16")]
     pub update: u64,
-    /// When the managers heard that the task runs; 0 until then. An update's monitor time starts here.
+    /// When the managers learned that the task is running; 0 until then. An update's monitoring period starts at this time.
     #[prost(int64, tag = "17")]
     pub ran_at: Timestamp,
-    /// When the managers heard that the task ended or became unhealthy while it was wanted; 0 otherwise.
+    /// When the managers learned that the task ended or became unhealthy although it should run; 0 otherwise.
     #[prost(int64, tag = "18")]
     pub failed_at: Timestamp,
-    /// When the task became unwanted; 0 until then.
+    /// When the managers decided that the task should stop; 0 until then.
     #[prost(int64, tag = "19")]
     pub left_at: Timestamp,
     /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead of RUNNING.
@@ -441,7 +441,7 @@ pub struct Task {
     /// The task was created for the node `node_id`, cannot run elsewhere, and has no slot.
     #[prost(bool, tag = "21")]
     pub preassigned: bool,
-    /// The node's generic resources that the scheduler gave the task.
+    /// The node's generic resources that the scheduler assigned to the task.
     #[prost(message, repeated, tag = "22")]
     pub generic: Vec<GenericResource>,
     /// The state that the task had when the constraint enforcer rejected it. 0 if the task was not rejected, or once its node reports
@@ -451,24 +451,24 @@ pub struct Task {
     /// The node that has the data of the slot's local volumes; empty if there are none.
     #[prost(string, tag = "24")]
     pub volume_node: String,
-    /// The task replaces a running task on a crowded node (`skep.rebalance`).
+    /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "25")]
     pub moves: bool,
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
-    /// The end of the start-up period of an imported service, as of the task's assignment. 0 for all other tasks.
+    /// For a task of an imported service, the end of the start-up period as of the time the task was assigned. 0 for all other tasks.
     #[prost(int64, tag = "35")]
     pub startup_until: Timestamp,
-    /// The task's data has left the node where the task ran, and is now on `volume_node`.
+    /// Whether the task's data was moved from the node where the task ran to `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
-    /// The task's volumes look local in its spec, but its node has found that their data is elsewhere.
+    /// Whether the node found that the task's volumes store their data elsewhere, although they look local in the spec.
     #[prost(bool, tag = "41")]
     pub is_data_elsewhere: bool,
 }
 
-/// swarmkit api/types.proto TaskState. The gaps leave room for new states. Of two observed states, the greater state is the later.
+/// Mirrors `TaskState` in swarmkit api/types.proto. The gaps in the numbering allow new states. An observed state only ever increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
@@ -520,13 +520,13 @@ pub struct TaskStatus {
     pub err: String,
     #[prost(message, optional, tag = "5")]
     pub container: Option<ContainerStatus>,
-    /// Host-mode ports as bound.
+    /// The host-mode ports that were actually bound.
     #[prost(message, repeated, tag = "6")]
     pub ports: Vec<PortConfig>,
     /// The task runs, but its health check has failed. The task is being stopped, and gets no new connections.
     #[prost(bool, tag = "7")]
     pub unhealthy: bool,
-    /// Only in a node's report: see [`Task::is_data_elsewhere`].
+    /// See [`Task::is_data_elsewhere`]. This field is set only in a node's report.
     #[prost(bool, tag = "8")]
     pub is_data_elsewhere: bool,
     /// The task is STARTING and has no health check, so its names already resolve. Only the node knows whether the image has a check.
@@ -548,7 +548,7 @@ pub struct ContainerStatus {
 pub struct NetworkAttachment {
     #[prost(string, tag = "1")]
     pub network_id: String,
-    /// One for each address family of the network, IPv4 first.
+    /// The addresses, one for each address family of the network. IPv4 comes first.
     #[prost(message, repeated, tag = "2")]
     pub addresses: Vec<Address>,
     #[prost(string, repeated, tag = "3")]
@@ -565,12 +565,12 @@ pub struct Network {
     pub spec: NetworkSpec,
     #[prost(uint32, tag = "4")]
     pub vni: u32,
-    /// As allocated: every subnet with its gateway.
+    /// The allocated subnets, each with its gateway.
     #[prost(message, repeated, tag = "5")]
     pub ipam: Vec<IpamConfig>,
 }
 
-/// A plain container's (`docker run --network`) place on an attachable network, from create to remove.
+/// The attachment of a plain container (`docker run --network`) to an attachable network. It lasts until the container is removed.
 #[derive(Clone, PartialEq, Message)]
 pub struct Attachment {
     #[prost(string, tag = "1")]
@@ -581,7 +581,7 @@ pub struct Attachment {
     pub node_id: String,
     #[prost(message, required, tag = "4")]
     pub network: NetworkAttachment,
-    /// Engine's container id once created; empty between reservation and create.
+    /// The Engine's id of the container. Empty from the reservation of the address until the container is created.
     #[prost(string, tag = "5")]
     pub container_id: String,
     /// The container's name, host name and aliases, which resolve on the network.
@@ -593,7 +593,7 @@ pub struct Attachment {
     /// The container has stopped. It keeps its address, but its names do not resolve.
     #[prost(bool, tag = "8")]
     pub stopped: bool,
-    /// The networks that the container routes for (`skep.network.sources`).
+    /// The networks for which the container acts as a router (`skep.network.sources`).
     #[prost(message, repeated, tag = "9")]
     pub sources: Vec<Address>,
 }

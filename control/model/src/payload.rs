@@ -32,7 +32,7 @@ impl PayloadKind {
     }
 }
 
-/// moby api/types/swarm/secret.go and config.go. Only the labels may change.
+/// Mirrors the specs in moby api/types/swarm/secret.go and config.go. Only the labels may change.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[prost(skip_debug)]
 #[serde(rename_all = "PascalCase", default)]
@@ -44,7 +44,7 @@ pub struct PayloadSpec {
     #[prost(bytes = "bytes", tag = "3")]
     #[serde(with = "base64", skip_serializing_if = "is_empty")]
     pub data: Bytes,
-    /// `golang`: the data is a template, expanded for each task.
+    /// The templating driver. With `golang`, the data is a template that is expanded for each task.
     #[prost(message, optional, tag = "4")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub templating: Option<Driver>,
@@ -84,10 +84,10 @@ pub struct UpdatePayload {
     pub kind: i32,
     #[prost(string, tag = "2")]
     pub id: String,
-    /// The version the client saw.
+    /// The version that the client read.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// Name and data cannot change. The data may be left out.
+    /// The new spec. The name and the data cannot change, and the data may be omitted.
     #[prost(message, required, tag = "4")]
     pub spec: PayloadSpec,
 }
@@ -100,7 +100,7 @@ pub struct RemovePayload {
     pub id: String,
 }
 
-/// A secret or config that a node's tasks use. The node keeps this item only in memory.
+/// A secret or config that a node's tasks use. The node keeps this assignment only in memory.
 #[derive(Clone, Message)]
 #[prost(skip_debug)]
 pub struct PayloadItem {
@@ -119,7 +119,7 @@ pub fn payload_key(kind: PayloadKind, id: &str) -> String {
     format!("{}/{id}", kind.word())
 }
 
-/// Compares ids only: the data of an id never changes, and sets of items are compared at every change of the swarm.
+/// Compares only the kind and id. The data of an id never changes, and assignments are compared on every change of the swarm.
 impl PartialEq for PayloadItem {
     fn eq(&self, other: &PayloadItem) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)
@@ -129,6 +129,11 @@ impl PartialEq for PayloadItem {
 impl fmt::Debug for PayloadItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind().word();
-        write!(f, "PayloadItem({kind} {}, {} bytes)", self.id, self.data.len())
+        write!(
+            f,
+            "PayloadAssignment({kind} {}, {} bytes)",
+            self.id,
+            self.data.len()
+        )
     }
 }

@@ -3,14 +3,13 @@
 
 use prost::Message;
 
-/// The second key, which nodes accept but do not sign with.
+/// A probe key rotation in progress. Nodes accept the secondary key, but do not sign with it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProbeKeyChange {
-    /// 32 bytes.
+    /// The 32-byte secondary key.
     #[prost(bytes = "vec", tag = "1")]
     pub other: Vec<u8>,
-    /// False: `other` is the new key, which every node must know before any node signs with it. True: nodes sign with the new key, and
-    /// `other` is the old key, which is accepted until no node signs with it.
+    /// Whether nodes already sign with the new key. If not, the secondary key is the new key, which every node must know before any node signs with it. If so, the secondary key is the old key, which is accepted until no node signs with it.
     #[prost(bool, tag = "2")]
     pub is_taken_over: bool,
     /// The Raft index of this step. A node has taken the step once its tables have reached this index.
@@ -18,13 +17,13 @@ pub struct ProbeKeyChange {
     pub since: u64,
 }
 
-/// Takes the next step in replacing the probe key.
+/// Advances the probe key rotation by one step.
 #[derive(Clone, PartialEq, Message)]
 pub struct TurnProbeKey {
-    /// The [`ProbeKeyChange::since`] of the finished step, or 0 if no change is under way. The command is refused if the state differs.
+    /// The [`ProbeKeyChange::since`] of the finished step, or 0 if no rotation is in progress. The command is rejected if the state differs.
     #[prost(uint64, tag = "1")]
     pub done: u64,
-    /// 32 random bytes, used when a change begins.
+    /// The new key (32 random bytes). Used only when a rotation begins.
     #[prost(bytes = "vec", tag = "2")]
     pub key: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! The state of floating IPs at the cloud provider. Holders report it in their description, and the managers pass it on to all nodes.
+//! The state of floating IPs at the cloud provider. Active nodes report it in their description, and the managers forward it to all nodes.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct ProviderReport {
 pub struct ProviderStatus {
     #[prost(enumeration = "ProviderState", tag = "1")]
     pub state: i32,
-    /// The address's current place while it moves, or the error after a failure.
+    /// The address's current location while it moves, or the error after a failure.
     #[prost(string, tag = "2")]
     pub detail: String,
 }

@@ -21,7 +21,7 @@ pub struct RestoreRequest {
 /// `POST /skep/reconnect`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReconnectRequest {
-    /// Where a manager is now: a host, with or without a port.
+    /// A manager's current address: a host, with or without a port.
     pub manager: String,
     pub addresses: AddressOptions,
 }

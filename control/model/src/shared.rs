@@ -1,5 +1,4 @@
-//! A part of a record that the record's copies share, such as the spec of a task. A service's tasks have equal specs, and each change of
-//! a task's status copies the task.
+//! A copy-on-write wrapper for large fields of records, such as the spec of a task. It saves memory and copying, because the tasks of a service have equal specs, and each status change clones the task.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -10,14 +9,14 @@ use prost::encoding::{DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Behaves like a `T`, and has the same protobuf and JSON forms. A clone copies the value only at its first write.
+/// Behaves like a `T`, and has the same protobuf and JSON forms. Clones share the value until one of them writes to it.
 #[derive(Clone, Default)]
 pub struct Shared<T>(Arc<Inner<T>>);
 
 #[derive(Clone, Default)]
 struct Inner<T> {
     value: T,
-    /// The protobuf form of `value`. A snapshot needs these bytes once for each task.
+    /// The cached protobuf encoding of `value`. A snapshot writes these bytes once for each task.
     encoded: OnceLock<Box<[u8]>>,
 }
 
@@ -28,7 +27,7 @@ impl<T: Message> Shared<T> {
 }
 
 impl<T: PartialEq> Shared<T> {
-    /// Uses the memory of `other` if both values are equal.
+    /// Shares the allocation of `other` if both values are equal.
     pub fn share_with(&mut self, other: &Shared<T>) {
         if self == other {
             self.0 = other.0.clone();

@@ -1,8 +1,7 @@
 //! The options of services and nodes, such as resources, placement, published ports and role. Both the API and the storage use these
 //! types. Container options are in `model/container.rs`, and update options are in `model/update.rs`.
 //!
-//! The API returns the options exactly as it received them, without adding defaults. It omits empty members wherever moby's Go structs
-//! omit them. Both rules matter because tools compare what they read with what they sent.
+//! The API returns the options exactly as it received them, without adding defaults. It omits empty fields wherever moby's Go structs omit them. Both rules matter because tools compare what they read with what they sent.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
@@ -19,7 +18,7 @@ mod resource;
 pub use mode::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
 pub use resource::GenericResource;
 
-/// Name and labels of a service, as a task keeps them.
+/// The name and labels of a service, as stored in each of its tasks.
 #[derive(Clone, PartialEq, Message)]
 pub struct Annotations {
     #[prost(string, tag = "1")]
@@ -28,7 +27,7 @@ pub struct Annotations {
     pub labels: Labels,
 }
 
-/// moby api/types/swarm/service.go ServiceSpec. The task is the only part that a client has to give.
+/// Mirrors `ServiceSpec` in moby api/types/swarm/service.go. The task template is the only required field.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceSpec {
@@ -41,9 +40,9 @@ pub struct ServiceSpec {
     #[prost(message, required, tag = "3")]
     #[serde(rename = "TaskTemplate")]
     pub task: Shared<TaskSpec>,
-    /// One replica if absent.
+    /// The service's mode. The default is one replica.
     #[prost(oneof = "ServiceMode", tags = "4, 5, 6, 7")]
-    #[serde(with = "mode", default = "mode::absent")]
+    #[serde(with = "mode", default = "mode::default_mode")]
     pub mode: Option<ServiceMode>,
     #[prost(message, optional, tag = "8")]
     #[serde(rename = "UpdateConfig", skip_serializing_if = "Option::is_none")]
@@ -51,7 +50,7 @@ pub struct ServiceSpec {
     #[prost(message, optional, tag = "9")]
     #[serde(rename = "RollbackConfig", skip_serializing_if = "Option::is_none")]
     pub rollback: Option<UpdateConfig>,
-    /// Deprecated since API 1.44. Used if `task.networks` is empty.
+    /// This field is deprecated since API 1.44. It is used only if `task.networks` is empty.
     #[prost(message, repeated, tag = "10")]
     #[serde(default, skip_serializing_if = "is_empty")]
     pub networks: Vec<NetworkAttachmentConfig>,
@@ -60,7 +59,7 @@ pub struct ServiceSpec {
     pub endpoint: Option<EndpointSpec>,
 }
 
-/// moby api/types/swarm/task.go TaskSpec.
+/// Mirrors `TaskSpec` in moby api/types/swarm/task.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct TaskSpec {
@@ -85,7 +84,7 @@ pub struct TaskSpec {
     #[prost(uint64, tag = "7")]
     #[serde(default)]
     pub force_update: u64,
-    /// Always `container`: Skep has no other runtime.
+    /// The runtime is always `container`, because Skep has no other.
     #[prost(string, tag = "8")]
     #[serde(default, skip_serializing_if = "is_empty")]
     pub runtime: String,
@@ -100,7 +99,7 @@ pub struct ResourceRequirements {
     #[prost(message, optional, tag = "2")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reservations: Option<Resources>,
-    /// Swap in addition to the memory limit; -1 = without limit. Since API 1.52.
+    /// The swap allowed in addition to the memory limit, or -1 for no limit. Added in API 1.52.
     #[prost(int64, optional, tag = "3")]
     #[serde(rename = "SwapBytes", skip_serializing_if = "Option::is_none")]
     pub swap: Option<i64>,
@@ -115,7 +114,7 @@ pub struct Limit {
     #[prost(int64, tag = "1")]
     #[serde(rename = "NanoCPUs", skip_serializing_if = "is_empty")]
     pub nano_cpus: i64,
-    /// Bytes.
+    /// The memory limit in bytes.
     #[prost(int64, tag = "2")]
     #[serde(rename = "MemoryBytes", skip_serializing_if = "is_empty")]
     pub memory: i64,
@@ -124,14 +123,14 @@ pub struct Limit {
     pub pids: i64,
 }
 
-/// What a task reserves, or a node has.
+/// The resources that a task reserves, or that a node has.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Resources {
     #[prost(int64, tag = "1")]
     #[serde(rename = "NanoCPUs", skip_serializing_if = "is_empty")]
     pub nano_cpus: i64,
-    /// Bytes.
+    /// The memory in bytes.
     #[prost(int64, tag = "2")]
     #[serde(rename = "MemoryBytes", skip_serializing_if = "is_empty")]
     pub memory: i64,
@@ -144,16 +143,16 @@ pub struct Resources {
 #[serde(rename_all = "PascalCase", default)]
 pub struct RestartPolicy {
     #[prost(enumeration = "RestartCondition", tag = "1")]
-    #[serde(with = "Words::<RestartCondition>")]
+    #[serde(with = "AsString::<RestartCondition>")]
     pub condition: i32,
-    /// 5 s if absent.
+    /// The delay before a restart, 5 s by default.
     #[prost(int64, optional, tag = "2")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<Nanos>,
-    /// 0 = without limit.
+    /// The max number of restart attempts, or 0 for no limit.
     #[prost(uint64, tag = "3")]
     pub max_attempts: u64,
-    /// Older attempts do not count; 0 or absent: all count.
+    /// The time window in which attempts are counted. If 0 or absent, all attempts count.
     #[prost(int64, optional, tag = "4")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<Nanos>,
@@ -182,11 +181,11 @@ pub struct Placement {
     #[prost(string, repeated, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
     pub constraints: Vec<String>,
-    /// Outermost first.
+    /// The spread preferences, in order of precedence.
     #[prost(message, repeated, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub preferences: Vec<Preference>,
-    /// Most tasks on one node; 0 = without limit.
+    /// The max number of tasks per node, or 0 for no limit.
     #[prost(uint64, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub max_replicas: u64,
@@ -205,7 +204,7 @@ pub struct Preference {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Spread {
-    /// Such as `node.labels.zone`.
+    /// The label to spread tasks over, such as `node.labels.zone`.
     #[prost(string, tag = "1")]
     #[serde(rename = "SpreadDescriptor")]
     pub over: String,
@@ -225,7 +224,7 @@ pub struct Platform {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkAttachmentConfig {
-    /// Network id once stored (the API resolves names).
+    /// The network. In a stored spec this is always an id, because the API resolves names.
     #[prost(string, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
     pub target: String,
@@ -241,7 +240,7 @@ pub struct NetworkAttachmentConfig {
 #[serde(rename_all = "PascalCase", default)]
 pub struct EndpointSpec {
     #[prost(enumeration = "EndpointMode", tag = "1")]
-    #[serde(with = "Words::<EndpointMode>")]
+    #[serde(with = "AsString::<EndpointMode>")]
     pub mode: i32,
     #[prost(message, repeated, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
@@ -269,17 +268,17 @@ pub struct PortConfig {
     #[serde(skip_serializing_if = "is_empty")]
     pub name: String,
     #[prost(enumeration = "Protocol", tag = "2")]
-    #[serde(with = "Words::<Protocol>")]
+    #[serde(with = "AsString::<Protocol>")]
     pub protocol: i32,
     #[prost(uint32, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub target_port: u32,
-    /// 0 in a spec: choose one (30000 to 32767 for ingress).
+    /// The published port. In a spec, 0 means that a port is chosen automatically (30000 to 32767 in ingress mode).
     #[prost(uint32, tag = "4")]
     #[serde(skip_serializing_if = "is_empty")]
     pub published_port: u32,
     #[prost(enumeration = "PublishMode", tag = "5")]
-    #[serde(with = "Words::<PublishMode>")]
+    #[serde(with = "AsString::<PublishMode>")]
     pub publish_mode: i32,
 }
 
@@ -309,7 +308,7 @@ impl Word for PublishMode {
     const WORDS: &'static [(Self, &'static str)] = &[(Self::Ingress, "ingress"), (Self::Host, "host")];
 }
 
-/// moby api/types/swarm/node.go NodeSpec. An update must give both role and availability.
+/// Mirrors `NodeSpec` in moby api/types/swarm/node.go. An update must specify both role and availability.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NodeSpec {
@@ -320,10 +319,10 @@ pub struct NodeSpec {
     #[serde(default)]
     pub labels: Labels,
     #[prost(enumeration = "Role", tag = "3")]
-    #[serde(with = "Words::<Role>")]
+    #[serde(with = "AsString::<Role>")]
     pub role: i32,
     #[prost(enumeration = "Availability", tag = "4")]
-    #[serde(with = "Words::<Availability>")]
+    #[serde(with = "AsString::<Availability>")]
     pub availability: i32,
 }
 

@@ -14,7 +14,7 @@ fn stored(spec: &ServiceSpec) -> ServiceSpec {
     ServiceSpec::decode(spec.encode_to_vec().as_slice()).unwrap()
 }
 
-/// Clients read a spec, change a part and send it back: nothing else may change on the way.
+/// Clients read a spec, change a part and send it back. Nothing else may change in that round trip.
 #[test]
 fn what_is_shown_is_what_was_sent() {
     let spec: ServiceSpec = serde_json::from_value(service()).unwrap();

@@ -1,5 +1,4 @@
-//! Each node keeps a list of the managers. This list records the point in the swarm's history at which it was made. Every certificate
-//! does the same. `core/trust.rs` uses this data to decide which managers to accept.
+//! The list of managers that each node keeps. The list, like every certificate, records the log position at which it was created. `core/trust.rs` uses these positions to decide which managers to accept.
 
 use prost::Message;
 
@@ -9,7 +8,7 @@ use prost::Message;
 pub struct Moment {
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// Raft index.
+    /// The Raft index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -22,7 +21,7 @@ pub struct ManagerId {
     pub raft_id: u64,
 }
 
-/// All managers at one moment.
+/// All managers as of one log position.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Roster {
     #[prost(message, required, tag = "1")]
@@ -41,7 +40,7 @@ pub struct Managers {
 }
 
 impl From<Vec<String>> for Managers {
-    /// Managers of which only the addresses are known.
+    /// Creates a list with only addresses, and an empty roster.
     fn from(addresses: Vec<String>) -> Managers {
         Managers {
             addresses,

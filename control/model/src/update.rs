@@ -11,7 +11,7 @@ use crate::time::Nanos;
 #[derive(Clone, Copy, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {
-    /// How many slots are replaced at a time; 0 = all.
+    /// How many slots are replaced at a time. 0 replaces all at once.
     #[prost(uint64, tag = "1")]
     pub parallelism: u64,
     /// How long to wait after a slot's new task runs, before the next slot is updated.
@@ -19,17 +19,17 @@ pub struct UpdateConfig {
     #[serde(skip_serializing_if = "is_empty")]
     pub delay: Nanos,
     #[prost(enumeration = "FailureAction", tag = "3")]
-    #[serde(with = "Words::<FailureAction>")]
+    #[serde(with = "AsString::<FailureAction>")]
     pub failure_action: i32,
-    /// If a new task ends within this time after it began to run, it counts as failed; 0 = 5 s.
+    /// How long a new task is monitored after it starts running. A task that ends within this time counts as failed. 0 means 5 s.
     #[prost(int64, tag = "4")]
     #[serde(skip_serializing_if = "is_empty")]
     pub monitor: Nanos,
-    /// The tolerated ratio of failed tasks to slots that are replaced. A higher ratio triggers the failure action.
+    /// The tolerated ratio of failed tasks to replaced slots. A higher ratio triggers the failure action.
     #[prost(float, tag = "5")]
     pub max_failure_ratio: f32,
     #[prost(enumeration = "UpdateOrder", tag = "6")]
-    #[serde(with = "Words::<UpdateOrder>")]
+    #[serde(with = "AsString::<UpdateOrder>")]
     pub order: i32,
 }
 

@@ -1,7 +1,6 @@
-//! The stored records of backups of volumes: the repository, and the jobs that nodes carry out. Also the
-//! commands that change them, and what nodes are told. `core/volume_backups.rs` has the rules.
+//! The stored records of volume backups: the repository, and the jobs that nodes run. This file also defines the related commands and assignments. `core/volume_backups.rs` has the rules.
 //!
-//! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
+//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,11 +12,11 @@ use crate::json::Word;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::RecoveryPoint;
 
-/// Where a repository in restic's format is, and the secrets that open it. No API answer, log or ledger may contain this.
+/// The location and credentials of a restic repository. They must never appear in an API response, a log or the assignment cache.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct RepositoryItem {
-    /// `s3://BUCKET/PREFIX`, or the absolute path of a folder.
+    /// Either `s3://BUCKET/PREFIX`, or the absolute path of a directory.
     #[prost(string, tag = "1")]
     pub location: String,
     /// The S3 server, such as `https://s3.example.com`.
@@ -43,28 +42,28 @@ pub struct RepositoryItem {
 
 impl fmt::Debug for RepositoryItem {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "RepositoryItem({})", self.location)
+        write!(formatter, "RepositoryAssignment({})", self.location)
     }
 }
 
-/// Where the swarm's backups of volumes go.
+/// The repository that stores the swarm's volume backups.
 #[derive(Clone, PartialEq, Message)]
 pub struct BackupRepository {
     #[prost(message, required, tag = "1")]
     pub item: RepositoryItem,
-    /// The schedule for services that have none of their own, or `off`.
+    /// The default schedule for services that do not set their own, or `off`.
     #[prost(string, tag = "2")]
     pub schedule: String,
-    /// The SHA-256 of a random password that Skep has made. Empty once somebody has confirmed that the password is kept elsewhere.
+    /// The SHA-256 of a random password that Skep generated. Cleared once a user confirms that the password is stored elsewhere.
     #[prost(bytes = "vec", tag = "3")]
     pub unconfirmed_password: Vec<u8>,
     /// When this repository was set. `apply` fills in this field and the following ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
-    /// When the last job that removes old backups ended; 0 before the first.
+    /// When the last prune job ended; 0 before the first.
     #[prost(int64, tag = "5")]
     pub pruned_at: Timestamp,
-    /// Why that job failed.
+    /// The error of the last prune job, if it failed.
     #[prost(string, tag = "6")]
     pub prune_error: String,
 }
@@ -74,7 +73,7 @@ pub struct BackupRepository {
 pub enum VolumeJobKind {
     Backup = 0,
     Restore = 1,
-    /// Starts a service's image on a backup, beside the real task.
+    /// Tests a restore by starting the service's image on a backup, alongside the real task.
     Test = 2,
     /// Removes old backups from the repository.
     Prune = 3,
@@ -90,11 +89,11 @@ impl Word for VolumeJobKind {
     ];
 }
 
-/// The phase only moves forward.
+/// The phase of a volume job. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum VolumeJobPhase {
-    /// The job waits for its turn, or works while the tasks run.
+    /// The job is queued, or is working while the tasks keep running.
     Working = 0,
     /// A restore has its data ready. The tasks stop, and the node then swaps the data. Only the node ends this phase.
     Swapping = 1,
@@ -112,7 +111,7 @@ impl Word for VolumeJobPhase {
     ];
 }
 
-/// Work on volumes or on the repository that one node carries out.
+/// A job on volumes or on the repository, run by one node.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeJob {
     #[prost(string, tag = "1")]
@@ -121,19 +120,19 @@ pub struct VolumeJob {
     pub kind: i32,
     #[prost(string, tag = "3")]
     pub node_id: String,
-    /// Sorted. A backup has all of them at one point in time.
+    /// The job's volumes, sorted. A backup captures all of them at the same point in time.
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
-    /// For a restore or a test: the id of the backup.
+    /// The id of the backup to restore or test.
     #[prost(string, tag = "5")]
     pub backup: String,
     /// The time of that backup.
     #[prost(int64, tag = "12")]
     pub backup_at: Timestamp,
-    /// For a restore from a copy instead of a backup.
+    /// The recovery point to restore, if the data comes from a standby instead of a backup.
     #[prost(message, optional, tag = "11")]
     pub recovery_point: Option<RecoveryPoint>,
-    /// Gives the order of the jobs. `apply` fills in this field and the following ones.
+    /// The sequence number that orders the jobs. `apply` fills in this field and the following ones.
     #[prost(uint64, tag = "6")]
     pub number: u64,
     #[prost(int64, tag = "7")]
@@ -149,7 +148,7 @@ impl VolumeJob {
         self.phase() < VolumeJobPhase::Done
     }
 
-    /// The first of these volumes that the job works on, if the job is open and on this node.
+    /// Returns the first of `volumes` that the job uses, if the job is active and on this node.
     pub fn shares<'a>(&self, node_id: &str, volumes: &'a [String]) -> Option<&'a String> {
         let shared = volumes.iter().find(|volume| self.volumes.contains(volume));
         shared.filter(|_| self.is_open() && self.node_id == node_id)
@@ -160,13 +159,13 @@ impl VolumeJob {
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeJobStatus {
-    /// What the node is doing, or the job's result, for users.
+    /// A user-facing description of the job's current step or result.
     #[prost(string, tag = "1")]
     pub text: String,
-    /// The bytes that the current step has handled.
+    /// The number of bytes that the current step has processed.
     #[prost(uint64, tag = "2")]
     pub done_bytes: u64,
-    /// Why the job failed, or why a swap cannot go on yet.
+    /// Why the job failed, or why a swap cannot proceed yet.
     #[prost(string, tag = "3")]
     pub error: String,
     /// The id of the backup that the job has stored. A job can store a backup and still fail, because its dump failed.
@@ -201,7 +200,7 @@ pub struct CancelVolumeJob {
 pub struct ReportVolumeJob {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The manager takes this from the caller's certificate.
+    /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "2")]
     pub node_id: String,
     #[prost(enumeration = "VolumeJobPhase", tag = "3")]
@@ -210,24 +209,24 @@ pub struct ReportVolumeJob {
     pub status: VolumeJobStatus,
 }
 
-/// An open job of this node whose turn has come.
+/// An active job that this node should run now.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeJobItem {
-    /// Without its status.
+    /// The job, without its status.
     #[prost(message, required, tag = "1")]
     pub job: VolumeJob,
     #[prost(string, tag = "2")]
     pub node_name: String,
-    /// For a prune: the ids of the recorded backups, which must stay.
+    /// The ids of the recorded backups, which a prune job must keep.
     #[prost(string, repeated, tag = "8")]
     pub recorded: Vec<String>,
-    /// For a backup: the label `skep.volume.before`, by service id.
+    /// The values of the label `skep.volume.before`, by service id. Used by backup jobs.
     #[prost(btree_map = "string, string", tag = "4")]
     pub before: BTreeMap<String, String>,
-    /// For a backup: the label `skep.volume.pause`, or 0.
+    /// The value of the label `skep.volume.pause`, or 0. Used by backup jobs.
     #[prost(int64, tag = "5")]
     pub max_pause: Nanos,
-    /// For a restore: all tasks that use the volumes have stopped, and no new task gets this node.
+    /// Whether a restore job may swap the data: all tasks that use the volumes have stopped, and no new task is assigned to this node.
     #[prost(bool, tag = "6")]
     pub may_swap: bool,
 }

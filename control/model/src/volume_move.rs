@@ -1,6 +1,6 @@
-//! The stored record of `skep volume move`, its commands, and what the two nodes are told. `core/plan/moves.rs` describes the steps.
+//! The stored record of `skep volume move`, its commands, and the assignments of the two nodes. `core/plan/moves.rs` describes the steps.
 //!
-//! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
+//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,9 @@ pub enum MovePhase {
     /// The data is copied while the tasks run.
     Copying = 1,
     Stopping = 2,
-    /// All tasks have stopped, and the source sends the rest.
+    /// All tasks have stopped, and the source sends the remaining changes.
     Sending = 3,
-    /// The target's copy is the valid one. There is no way back, because a task may have written to that copy.
+    /// The target has the valid data. This is irreversible, because a task may have written to that data.
     Moved = 4,
     /// The source's data stays valid.
     Failed = 5,
@@ -39,7 +39,7 @@ impl Word for MovePhase {
 }
 
 impl MovePhase {
-    /// Whether it is settled which node has the valid data.
+    /// Whether it is final which node has the valid data.
     pub fn is_decided(self) -> bool {
         self >= MovePhase::Moved
     }
@@ -57,7 +57,7 @@ pub struct VolumeMove {
     pub id: String,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
-    /// Sorted.
+    /// The volumes to move, sorted.
     #[prost(string, repeated, tag = "3")]
     pub volumes: Vec<String>,
     /// The source's node id.
@@ -84,7 +84,7 @@ pub struct VolumeMove {
     /// When the move was decided; 0 before that.
     #[prost(int64, tag = "12")]
     pub decided_at: Timestamp,
-    /// Set for a fail-over: the source is down, and the data comes from the target's copy.
+    /// The recovery point to use in a failover, where the source is down and the data comes from the standby on the target.
     #[prost(message, optional, tag = "13")]
     pub recovery_point: Option<RecoveryPoint>,
 }
@@ -96,7 +96,7 @@ impl VolumeMove {
     }
 }
 
-/// A recovery point of a copy.
+/// A point in time to which a standby can restore its volumes.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct RecoveryPoint {
     #[prost(string, tag = "1")]
@@ -105,22 +105,22 @@ pub struct RecoveryPoint {
     pub at: Timestamp,
 }
 
-/// What one of the two nodes last reported about its part.
+/// The last status that the source or the target reported.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoveStatus {
-    /// The target waits for connections. For the source: so little is left to send that the tasks may stop.
+    /// On the target: whether it accepts connections. On the source: whether so little data remains that the tasks may stop.
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     /// The target's TCP port; 0 if the target can only be reached through a manager.
     #[prost(uint32, tag = "2")]
     pub port: u32,
-    /// The target has the result of the last pass on its disk, and has put it in place.
+    /// Whether the target has written the last pass to disk, and has moved the data into place.
     #[prost(bool, tag = "3")]
     pub is_complete: bool,
-    /// The move is decided, and the node has cleaned up.
+    /// Whether the move is decided and the node has cleaned up.
     #[prost(bool, tag = "4")]
     pub is_done: bool,
-    /// Before the decision: why the node gives up. Afterwards: why the node cannot clean up yet.
+    /// Before the move is decided, this is why the node aborts it. Afterwards, it is why the node cannot clean up yet.
     #[prost(string, tag = "5")]
     pub error: String,
     /// The volumes in which the node has retained data.
@@ -135,18 +135,18 @@ pub struct MoveStatus {
     /// The bytes that the source has sent since it last connected.
     #[prost(uint64, tag = "9")]
     pub sent_bytes: u64,
-    /// The source's connections go through a manager.
+    /// Whether the source's connections are relayed through a manager.
     #[prost(bool, tag = "10")]
     pub is_relayed: bool,
-    /// The number of the source's current pass, from 1.
+    /// The number of the source's current pass, starting at 1.
     #[prost(uint32, tag = "11")]
     pub pass: u32,
 }
 
-/// Stores all of the moves, or none.
+/// Starts several moves atomically: either all are stored, or none.
 #[derive(Clone, PartialEq, Message)]
 pub struct StartMoves {
-    /// `apply` reads `id`, `volumes`, `from`, `to`, `services` and `copy`.
+    /// `apply` reads `id`, `volumes`, `from`, `to`, `services` and `recovery_point`.
     #[prost(message, repeated, tag = "1")]
     pub moves: Vec<VolumeMove>,
 }
@@ -161,7 +161,7 @@ pub struct CancelMove {
 pub struct ReportMove {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The manager takes this from the caller's certificate.
+    /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "2")]
     pub node_id: String,
     #[prost(message, required, tag = "3")]
@@ -180,7 +180,7 @@ pub struct AdvanceMove {
     pub error: String,
 }
 
-/// A node's role in a move. The node has this item until it has cleaned up.
+/// A node's role in a move. The node keeps this assignment until it has cleaned up.
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveItem {
     #[prost(string, tag = "1")]
@@ -198,18 +198,18 @@ pub struct MoveItem {
     pub peer: MovePeer,
     #[prost(message, required, tag = "7")]
     pub target: MoveStatus,
-    /// For the target: the images to pull before the tasks stop.
+    /// The images that the target pulls before the tasks stop.
     #[prost(message, repeated, tag = "8")]
     pub images: Vec<MoveImage>,
-    /// For the target: the sources of bind mounts. Those that do not move must exist there. The others must not lead through a link.
+    /// The bind mount sources that the target must check. Paths that are not moved must exist there. Moved paths must not traverse a symlink.
     #[prost(string, repeated, tag = "9")]
     pub needed_paths: Vec<String>,
-    /// For a fail-over: the id of the target's copy.
+    /// In a failover, the id of the replication whose standby is on the target.
     #[prost(string, optional, tag = "10")]
     pub replication_id: Option<String>,
 }
 
-/// The other node of a move. No other node gets or gives data.
+/// The other node of a move. Data is exchanged only with this node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MovePeer {
     #[prost(string, tag = "1")]

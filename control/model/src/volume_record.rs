@@ -1,21 +1,21 @@
-//! The identity of local volumes: the managers' record of each volume, the marker beside its data, and the messages between the two.
+//! The identity of local volumes: the managers' record of each volume, the marker stored next to its data, and the related messages.
 //! `core/volume_records.rs` has the rules.
 //!
-//! A volume's *name* is that of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
+//! A volume's *name* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// One volume, wherever its data is. Nodes may have different volumes of the same name, but each node has at most one.
+/// The record of one volume, independent of where its data is. Different volumes may share a name, but not on the same node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeRecord {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Rises whenever the data is moved or replaced. Only data of this generation is valid.
+    /// A counter that increases whenever the data is moved or replaced. Only data of the current generation is valid.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
     /// When the generation was issued.
@@ -24,16 +24,16 @@ pub struct VolumeRecord {
     /// The node with the data. If the swarm has no such node, the volume is *lost*.
     #[prost(string, tag = "5")]
     pub node_id: String,
-    /// That node's host name, which outlives the node.
+    /// The host name of that node. It is kept after the node is removed.
     #[prost(string, tag = "6")]
     pub hostname: String,
-    /// For a lost volume: when its node went down.
+    /// When the node went down, if the volume is lost.
     #[prost(int64, tag = "7")]
     pub lost_at: Timestamp,
-    /// The ids of the nodes that the data has left.
+    /// The ids of the nodes that held the data earlier.
     #[prost(string, repeated, tag = "8")]
     pub left: Vec<String>,
-    /// The slots that follow the volume, as `SERVICE.SLOT`. They outlive their services, so a stack finds its data when it returns.
+    /// The slots that are scheduled with the volume, as `SERVICE.SLOT`. Entries outlive their services, so a redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
     pub users: Vec<String>,
     /// Where the data of this generation comes from.
@@ -42,7 +42,7 @@ pub struct VolumeRecord {
     /// The generation that was lost, or 0. A node that still has that generation keeps it, and ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
-    /// The node has had the data of this generation. Until then, the volume may go to another node.
+    /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to another node.
     #[prost(bool, tag = "12")]
     pub is_established: bool,
     /// What the node last reported about this generation.
@@ -54,13 +54,13 @@ pub struct VolumeRecord {
     /// The only backup that is restored automatically.
     #[prost(message, optional, tag = "15")]
     pub backup: Option<BackupRef>,
-    /// When the last job that stored no backup ended; 0 if a later job stored one.
+    /// When the last backup job that stored no backup ended. 0 if a later job stored one.
     #[prost(int64, tag = "16")]
     pub backup_failed_at: Timestamp,
-    /// What went wrong in the last backup job.
+    /// The error of the last backup job.
     #[prost(string, tag = "17")]
     pub backup_error: String,
-    /// The backup that this generation was automatically restored from, until a person confirms the data.
+    /// The backup that this generation was automatically restored from. Cleared when a user confirms the data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
     /// The record comes from an older state of the swarm, so nodes may have newer generations.
@@ -72,7 +72,7 @@ pub struct VolumeRecord {
 }
 
 impl VolumeRecord {
-    /// The marker that valid data has.
+    /// Returns the marker that valid data must have.
     pub fn marker(&self) -> VolumeMarker {
         VolumeMarker {
             id: self.id.clone(),
@@ -98,19 +98,19 @@ impl VolumeRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeSource {
-    /// Use the data that is there, unless it is another generation of this volume. Without data, start empty.
+    /// Use the existing data, unless it is another generation of this volume. If there is no data, start empty.
     Adopt = 0,
-    /// Use the data that is there. The volume must exist.
+    /// Use the existing data. The volume must exist.
     Existing = 1,
     /// Retain the data under another name, and start empty.
     Empty = 2,
     /// Retain the data under another name, and restore the recorded backup.
     Backup = 3,
-    /// Only in a [`VolumeItem`]: wait for the managers.
+    /// Wait for the managers. This value occurs only in a [`VolumeItem`].
     Wait = 4,
 }
 
-/// What a node has under a volume's name.
+/// The state of the data that a node has under a volume's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeState {
@@ -139,12 +139,12 @@ impl VolumeState {
     }
 }
 
-/// The identity of the data in a volume. The node stores it beside the data, outside of what containers mount.
+/// The identity of the data in a volume. The node stores it next to the data, outside the directory that containers mount.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct VolumeMarker {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// A marker is valid only under this name, so a copy of the volume's folder is not the volume.
+    /// The volume's name. A marker is valid only under this name, so a copy of the volume's directory is not mistaken for the volume.
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(uint64, tag = "3")]
@@ -152,7 +152,7 @@ pub struct VolumeMarker {
     /// The data is at least as new as the backup with this [`BackupRef::number`]. A disk that was rolled back has a lower number.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
-    /// This generation began with a backup.
+    /// Whether this generation was restored from a backup.
     #[prost(bool, tag = "5")]
     pub is_restored: bool,
 }
@@ -165,7 +165,7 @@ impl VolumeMarker {
     }
 }
 
-/// Data of a volume on another node than the recorded one, or with an unexpected marker.
+/// A volume's data that is not on the recorded node, or that has an unexpected marker.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeReplica {
     #[prost(string, tag = "1")]
@@ -179,44 +179,44 @@ pub struct VolumeReplica {
 pub struct BackupRef {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The time of the data.
+    /// When the data was captured.
     #[prost(int64, tag = "2")]
     pub at: Timestamp,
     /// The number of the job that made the backup.
     #[prost(uint64, tag = "3")]
     pub number: u64,
-    /// The generation that the backup was made of, or that began with it.
+    /// The generation that was backed up, or that was restored from this backup.
     #[prost(uint64, tag = "4")]
     pub generation: u64,
 }
 
 impl BackupRef {
-    /// The beginning of the id, as restic shows it.
+    /// The id's prefix, as restic shows it.
     pub fn short_id(&self) -> &str {
         self.id.get(..8).unwrap_or(&self.id)
     }
 }
 
-/// What a node must have under a volume's name before it starts a task on it, or reads it for a backup, a copy or a move.
+/// The data that a node must have under a volume's name before it starts a task on the volume, or reads it for a backup, replication or move.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeItem {
     #[prost(message, required, tag = "1")]
     pub expected: VolumeMarker,
     #[prost(enumeration = "VolumeSource", tag = "2")]
     pub source: i32,
-    /// For the source `Backup`: the snapshot's id.
+    /// The id of the snapshot to restore, if `source` is `Backup`.
     #[prost(string, tag = "3")]
     pub backup: String,
     /// See [`VolumeRecord::resumes`].
     #[prost(uint64, tag = "4")]
     pub resumes: u64,
-    /// Why the volume must not be used now, whatever its marker says. For users.
+    /// A user-facing reason why the volume must not be used now, regardless of its marker.
     #[prost(string, tag = "5")]
     pub blocked: String,
-    /// See [`VolumeRecord::users`]. Backups store them.
+    /// See [`VolumeRecord::users`]. Backups store this list.
     #[prost(string, repeated, tag = "6")]
     pub users: Vec<String>,
-    /// The state that the managers have recorded. The node reports until it is right.
+    /// The state that the managers have recorded. The node keeps reporting until this matches the actual state.
     #[prost(enumeration = "VolumeState", tag = "7")]
     pub state: i32,
 }
@@ -229,16 +229,16 @@ pub struct VolumeScanItem {
     pub index: u64,
 }
 
-/// All that a node knows about its volumes. It replaces the node's last report.
+/// A node's complete report about its volumes. It replaces the node's previous report.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReportVolumes {
-    /// The manager takes this from the caller's certificate.
+    /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "1")]
     pub node_id: String,
     /// The index of the node's [`VolumeScanItem`], or 0.
     #[prost(uint64, tag = "2")]
     pub scan: u64,
-    /// One for each [`VolumeItem`].
+    /// The status of each [`VolumeItem`].
     #[prost(message, repeated, tag = "3")]
     pub statuses: Vec<VolumeStatus>,
     /// All markers on the node.
@@ -257,29 +257,29 @@ pub struct VolumeStatus {
     pub state: i32,
 }
 
-/// A person's choice of the data for a volume, and for the volumes that its tasks use with it.
+/// A user's choice of which data a volume should have. It also applies to the other volumes that the same tasks use.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChooseVolume {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The generation that the person has seen.
+    /// The generation that the user saw.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// `Existing`, `Empty` or `Backup`.
+    /// The chosen source: `Existing`, `Empty` or `Backup`.
     #[prost(enumeration = "VolumeSource", tag = "3")]
     pub source: i32,
-    /// For `Existing`: the node with the data.
+    /// The node with the data, if `source` is `Existing`.
     #[prost(string, tag = "4")]
     pub node_id: String,
-    /// For `Backup`.
+    /// The backup to restore, if `source` is `Backup`.
     #[prost(message, required, tag = "5")]
     pub backup: BackupRef,
-    /// For `Backup`: the names of the volumes in that backup.
+    /// The names of the volumes in that backup.
     #[prost(string, repeated, tag = "6")]
     pub volumes: Vec<String>,
 }
 
-/// Adds the volumes of a lost swarm as lost volumes. Skips those whose id is known, or whose users have a volume of that name.
+/// Imports the volumes of a lost swarm, and marks them as lost. Skips a volume if its id is known, or if its users already have a volume of that name.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportVolumes {
     /// `apply` reads `id`, `name`, `generation`, `hostname`, `users` and `backup`.
@@ -292,7 +292,7 @@ pub struct ImportVolumes {
 pub struct ForgetVolume {
     #[prost(string, tag = "1")]
     pub volume: String,
-    /// Only the record on this node; empty for all.
+    /// The node whose record is removed. If empty, the records of all nodes are removed.
     #[prost(string, tag = "2")]
     pub node_id: String,
 }

@@ -1,5 +1,4 @@
-//! The stored records of the replication of volumes, and of the leases for automatic fail-over. Also the commands that change
-//! them, and what nodes are told. `core/volume_replication.rs` has the rules.
+//! The stored records of volume replication, and of the leases for automatic failover. This file also defines the related commands and assignments. `core/volume_replication.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +14,7 @@ use crate::volume_move::{MovePeer, VolumeMove};
 pub struct VolumeReplication {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// Sorted.
+    /// The replicated volumes, sorted.
     #[prost(string, repeated, tag = "2")]
     pub volumes: Vec<String>,
     /// The id of the node with the data, the *source*.
@@ -28,10 +27,10 @@ pub struct VolumeReplication {
     pub every: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
-    /// When the copy is removed, unless its source is away then; 0 while a task needs the copy.
+    /// When the standby's data is removed, unless the source is unavailable at that time. 0 while a task needs the replication.
     #[prost(int64, tag = "7")]
     pub expires_at: Timestamp,
-    /// The label `skep.volume.replication-nodes` no longer allows the standby node, so the source sends nothing more.
+    /// Whether the label `skep.volume.replication-nodes` no longer allows the standby node. The source then stops sending.
     #[prost(bool, tag = "13")]
     pub is_forbidden: bool,
     /// `apply` fills in this field and the following ones.
@@ -44,7 +43,7 @@ pub struct VolumeReplication {
     /// The time between the two newest recovery points that the standby node has reported; 0 before the second.
     #[prost(int64, tag = "11")]
     pub real_interval: Nanos,
-    /// Recovery points of the standby node's history at which the data had changed, oldest first. The standby node may have more.
+    /// The recovery points in the standby node's history at which the data had changed, oldest first. The standby node may have more.
     #[prost(int64, repeated, tag = "12")]
     pub recovery_points: Vec<Timestamp>,
 }
@@ -55,44 +54,44 @@ impl VolumeReplication {
         self.standby.at != 0
     }
 
-    /// Whether this is a copy of one of these volumes on the node.
+    /// Whether this node is the source, and one of these volumes is replicated.
     pub fn covers(&self, node_id: &str, volumes: &[String]) -> bool {
         self.from == node_id && self.volumes.iter().any(|volume| volumes.contains(volume))
     }
 }
 
-/// What one of the two nodes last reported. Recovery points are by the source's clock. The source reports only `error` and `is_relayed`.
+/// The last status that the source or the standby reported. Recovery points use the source's clock. The source reports only `error` and `is_relayed`.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationStatus {
     /// Why the last round failed or was skipped.
     #[prost(string, tag = "1")]
     pub error: String,
-    /// The data goes through a manager.
+    /// Whether the data is relayed through a manager.
     #[prost(bool, tag = "2")]
     pub is_relayed: bool,
-    /// The TCP port on which the standby node waits; 0 if the standby node can only be reached through a manager.
+    /// The TCP port on which the standby node listens; 0 if it can only be reached through a manager.
     #[prost(uint32, optional, tag = "3")]
     pub port: Option<u32>,
     /// The newest recovery point; 0 until the first copy is complete.
     #[prost(int64, tag = "4")]
     pub at: Timestamp,
-    /// The first recovery point at which the data was as it is at `at`.
+    /// The earliest recovery point with the same data as at `at`.
     #[prost(int64, tag = "5")]
     pub changed_at: Timestamp,
     #[prost(int64, tag = "6")]
     pub oldest_at: Timestamp,
-    /// The last freeze.
+    /// The duration of the last freeze.
     #[prost(uint32, tag = "7")]
     pub pause_ms: u32,
-    /// The size of the data. Before the first recovery point: how much has arrived.
+    /// The size of the data. Before the first recovery point, this is the amount received so far.
     #[prost(uint64, tag = "8")]
     pub bytes: u64,
     #[prost(uint64, tag = "9")]
     pub history_bytes: u64,
 }
 
-/// The right of a node to run the tasks of some volumes, which other nodes renew. `core/volume_replication/lease.rs` explains it.
+/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See `core/volume_replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]
@@ -105,16 +104,16 @@ pub struct VolumeLease {
     /// When this epoch began. `apply` fills in this field and the following ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
-    /// The node has confirmed that it freezes the tasks when this epoch's lease runs out.
+    /// Whether the node has confirmed that it will freeze the tasks when this epoch's lease expires.
     #[prost(bool, tag = "5")]
     pub is_armed: bool,
     /// The witnesses that will never renew this epoch's lease again.
     #[prost(string, repeated, tag = "6")]
     pub votes: Vec<String>,
-    /// A copy has taken over.
+    /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
-    /// When a witness that has voted last heard the node, at the latest. The tasks may have run until about then.
+    /// An upper bound for the time when a voting witness last heard from the node. The tasks may have run until about then.
     #[prost(int64, tag = "8")]
     pub last_contact_at: Timestamp,
 }
@@ -125,27 +124,27 @@ impl VolumeLease {
         self.node_id == node_id && self.terms.volumes.iter().any(|volume| volumes.contains(volume))
     }
 
-    /// Whether the lease has surely run out, and cannot be renewed.
+    /// Whether the lease has certainly expired, and cannot be renewed.
     pub fn is_revoked(&self) -> bool {
         self.is_armed && self.votes.len() > self.witnesses.len() / 2
     }
 }
 
-/// What the node and the witnesses agree on.
+/// The terms of a lease, which the node and the witnesses share.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[prost(skip_debug)]
 pub struct LeaseTerms {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// Rises with each change of the other fields or of the witnesses.
+    /// A counter that increases whenever the other fields or the witnesses change.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(string, repeated, tag = "3")]
     pub volumes: Vec<String>,
-    /// For how long a witness must have heard nothing before it may vote: the label `skep.volume.failover`.
+    /// How long a witness must have had no contact with the node before it may vote (label `skep.volume.failover`).
     #[prost(int64, tag = "4")]
     pub after: Nanos,
-    /// Signs the messages between the node and the witnesses. A witness gets only its own key, so it cannot answer for the others.
+    /// The key that signs messages between the node and the witnesses. Each witness gets only its own key, so it cannot impersonate the others.
     #[prost(string, tag = "5")]
     pub key: String,
 }
@@ -156,14 +155,14 @@ impl fmt::Debug for LeaseTerms {
     }
 }
 
-/// Sets the time between two copies for services without a label; 0 for no copies.
+/// Sets the default replication interval for services without a label. 0 turns their replication off.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetReplicationInterval {
     #[prost(int64, tag = "1")]
     pub every: Nanos,
 }
 
-/// The leader's decisions. `apply` skips each one whose premise no longer holds.
+/// The leader's planned changes. `apply` skips each change whose precondition no longer holds.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanReplication {
     #[prost(message, repeated, tag = "1")]
@@ -174,7 +173,7 @@ pub struct PlanReplication {
     pub put_leases: Vec<VolumeLease>,
     #[prost(string, repeated, tag = "4")]
     pub removed_leases: Vec<String>,
-    /// Fail-overs that need a revoked lease.
+    /// Automatic failovers, which require a revoked lease.
     #[prost(message, repeated, tag = "5")]
     pub automatic: Vec<VolumeMove>,
 }
@@ -183,27 +182,27 @@ pub struct PlanReplication {
 pub struct ReportReplication {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The manager takes this from the caller's certificate.
+    /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "2")]
     pub node_id: String,
     #[prost(message, required, tag = "3")]
     pub status: ReplicationStatus,
 }
 
-/// From the lease's node: this epoch is armed. From a witness: its vote against this epoch.
+/// The lease's node sends this to confirm that it has armed the epoch. A witness sends it to vote against the epoch.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportLease {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The manager takes this from the caller's certificate.
+    /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "2")]
     pub node_id: String,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// From a witness: for how long it has heard nothing.
+    /// How long the witness has had no contact with the lease's node.
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
-    /// From the lease's node, instead: the lease is running out although the node reaches the managers. That ends the lease.
+    /// The lease's node sets this, instead of arming the epoch, if the lease is expiring although the managers are reachable. This ends the lease.
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }
@@ -219,14 +218,14 @@ pub struct ReplicationItem {
     pub volumes: Vec<String>,
     #[prost(message, required, tag = "4")]
     pub peer: MovePeer,
-    /// See [`ReplicationStatus::port`]. It is absent until the standby node waits.
+    /// See [`ReplicationStatus::port`]. The port is absent until the standby node listens.
     #[prost(uint32, optional, tag = "5")]
     pub port: Option<u32>,
     #[prost(int64, tag = "6")]
     pub every: Nanos,
     #[prost(int64, tag = "7")]
     pub max_pause: Nanos,
-    /// A fail-over needs the copy, a restore works on the source's data, or the standby node is no longer allowed.
+    /// Whether replication is paused because a failover needs the standby, a restore is changing the source's data, or the standby node is no longer allowed.
     #[prost(bool, tag = "8")]
     pub is_paused: bool,
 }
@@ -239,13 +238,13 @@ pub struct LeaseItem {
     /// The IP addresses of the witnesses, by node id. Empty for a witness.
     #[prost(btree_map = "string, string", tag = "2")]
     pub witnesses: BTreeMap<String, String>,
-    /// A copy has taken over, so the tasks must never run again.
+    /// Whether a standby has taken over. If so, the tasks must never run again.
     #[prost(bool, tag = "3")]
     pub is_lost: bool,
-    /// For a witness: the managers miss the lease's node.
+    /// Whether the managers ask this witness to vote, because they have lost contact with the lease's node.
     #[prost(bool, tag = "4")]
     pub is_vote_wanted: bool,
-    /// The managers have this node's report for this epoch.
+    /// Whether the managers have received this node's report for this epoch.
     #[prost(bool, tag = "5")]
     pub is_reported: bool,
 }

@@ -52,7 +52,7 @@ fn main() {
     }
 }
 
-/// What came of the work, and the bytes that it had in use at once.
+/// Returns the result of `work`, and its peak allocation in bytes.
 fn allocated<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.current_usage();
     ALLOCATED.reset_peak_usage();
@@ -191,7 +191,7 @@ impl Swarm {
         plan
     }
 
-    /// Plans, applies and reports until nothing is left but to wait; until when.
+    /// Plans, applies and reports until only waiting is left. Returns the next wake-up time.
     fn settle(&mut self) -> Option<Timestamp> {
         loop {
             let plan = self.plan();
@@ -207,7 +207,7 @@ impl Swarm {
         }
     }
 
-    /// Until the update of the service is over.
+    /// Runs until the service's update is complete.
     fn roll(&mut self, id: &str) {
         let is_over = |state: &ClusterState| {
             let status = state.services[id].update_status.as_ref();
@@ -221,7 +221,7 @@ impl Swarm {
         }
     }
 
-    /// Every node does as it is told.
+    /// Lets every node follow its assignments.
     fn report(&mut self) -> bool {
         let mut reports: std::collections::BTreeMap<String, Vec<TaskReport>> = Default::default();
         for task in self.state.tasks.values() {
@@ -258,7 +258,7 @@ impl Swarm {
         begin.elapsed()
     }
 
-    /// Time and memory of a round that remembers nothing.
+    /// Measures the time and memory of a round with an empty cache.
     fn first_round(&mut self) -> (Duration, usize) {
         let rest = std::mem::take(&mut self.rest);
         let first = allocated(|| self.round());

@@ -93,7 +93,7 @@ pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 
-/// The swarm's ingress addresses. No subnet may contain an ingress address, because the address would become unreachable.
+/// The swarm's floating IPs. No subnet may contain one, because it would become unreachable.
 pub fn ingress(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     let addresses = state.ingress_addresses.values();
     addresses.filter_map(|a| ip_of(&a.spec.address))
@@ -107,7 +107,7 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
         .flat_map(|node| addresses_of(node).map(|address| (address, node.id.as_str())))
 }
 
-/// The networks that a new subnet avoids in this state.
+/// Returns the address ranges that a new subnet must avoid.
 pub fn taken(state: &ClusterState) -> Taken {
     state.taken.after(&state.nodes, &state.networks)
 }
@@ -221,8 +221,7 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     (pools, size)
 }
 
-/// Searches the pools for the first subnet that overlaps nothing in `avoid`. The subnet has the given prefix length. The search passes
-/// each network once, so its cost depends on the number of networks, not on the size of a pool.
+/// Finds the first subnet with the given prefix length in the pools that overlaps nothing in `avoid`. The search visits each network once, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     pools.iter().find_map(|pool| {
         let family = Family::of(pool.addr());
@@ -230,9 +229,9 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
         let mut others: Vec<(u128, u128)> = others
             .map(|other| (number(other.network()), number(other.broadcast())))
             .collect();
-        // The list is nearly sorted, which the stable sort makes use of.
+        // A stable sort is used because it is fast on nearly sorted input.
         others.sort();
-        // Only last addresses are compared: the number after an IPv6 network that a node names may not fit into 128 bits.
+        // Compare inclusive ends, because the address after a node's IPv6 network may overflow 128 bits.
         let host_bits = (1_u128 << pool.max_prefix_len().saturating_sub(prefix_len)) - 1;
         let mut at = number(pool.network());
         for (first, last) in others {

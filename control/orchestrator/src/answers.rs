@@ -1,7 +1,6 @@
-//! Makes sure that a change is applied only once, even if a manager sends it again after losing its leader. A repeated change gets the
-//! answer of the first attempt.
+//! Ensures that a command is applied only once, even if a manager resends it after losing its leader. A duplicate gets the response of the first attempt.
 //!
-//! See Ongaro's thesis, 6.3. Answers do not expire. Instead, each command says which earlier answers its proposer no longer needs.
+//! See Ongaro's thesis, 6.3. Responses do not expire. Instead, each command says which earlier responses its proposer no longer needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +10,7 @@ use skep_model::{Applied, Code, Ticket};
 
 use crate::refusal::refuse;
 
-/// The maximum number of remembered proposers. A manager becomes a new proposer each time it starts. Above the limit, the proposer
-/// that has been silent longest is forgotten.
+/// The maximum number of tracked proposers. A manager becomes a new proposer each time it starts. Above the limit, the least recently active proposer is evicted.
 const PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,7 +20,7 @@ pub struct Answers(BTreeMap<u64, Proposer>);
 struct Proposer {
     /// The Raft index of the proposer's last command.
     index: u64,
-    /// The number of the oldest command whose answer the proposer still needs.
+    /// The number of the oldest command whose response the proposer still needs.
     first_waiting: u64,
     answers: BTreeMap<u64, Arc<Applied>>,
 }
@@ -48,7 +46,7 @@ struct Answered {
 }
 
 impl Answers {
-    /// Returns an answer if the command was already applied or its proposer gave up waiting. Returns `None` if the command is new.
+    /// Returns a response if the command was already applied or its proposer gave up waiting. Returns `None` if the command is new.
     pub fn find(&self, ticket: Ticket) -> Option<Applied> {
         let proposer = self.0.get(&ticket.proposer)?;
         if let Some(applied) = proposer.answers.get(&ticket.number) {

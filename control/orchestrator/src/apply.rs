@@ -30,7 +30,7 @@ use crate::state::ClusterState;
 use entry::{Answer, At};
 
 impl ClusterState {
-    /// Applies the log entry at `index`. A repeated command changes nothing and gets the same answer as the first time.
+    /// Applies the log entry at `index`. A duplicate command changes nothing and gets the same response as the first attempt.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
         if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {

@@ -1,11 +1,8 @@
-//! Selects what each node is told: the node's own tasks with their networks and secrets, the list of nodes, and all published ports.
-//! `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
+//! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes, and all published ports. `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
 //!
-//! Nodes are told nothing else about the state.
+//! Nodes receive nothing else from the state.
 //!
-//! [`assign`] defines the items of one node, and reads the whole state for that. The leader serves thousands of nodes, so it uses a
-//! [`catalog::Catalog`], which must arrive at the same items. A new kind of item belongs into `common_items` or `volume_items`, which
-//! both ways share.
+//! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds of assignments to `common_items` or `volume_items`, which both implementations share.
 
 pub mod catalog;
 mod names;
@@ -32,17 +29,15 @@ pub fn is_withdrawn(task: &Task) -> bool {
     task.withdrawn_at != 0 && !has_ended(task)
 }
 
-/// Builds everything that a node is told. `released` holds the id of a stopping task once no node sends it new connections.
+/// Builds all assignments of a node. `released` holds the id of a stopping task once no node sends it new connections.
 ///
-/// - Every node is told about the swarm, all nodes, all published services with their serving tasks, and all ingress addresses.
-///   A node gets another node's WireGuard keys only if the two share an encrypted network.
-/// - A node is told about the networks of its plain containers and unfinished tasks, including their services and endpoints. The
-///   ingress network has no such entries: it has no DNS names, and the published services already list its tasks.
-/// - A node is told everything about its own tasks, including their secrets and configs. For an ended task, it gets only the id.
-/// - A node that runs a gateway task is told the routes, the certificates, and the answers to ACME challenges.
-/// - If the swarm has DNS zones, every node is told how to answer queries for them.
-/// - The two nodes of a move or a copy of volumes are told their parts in it. So are the node of a lease and its witnesses.
-/// - A node is told the identities of its volumes, and its backups and restores. It gets the secrets of the repository only for these.
+/// - Every node gets the swarm, all nodes, all published services with their serving tasks, and all floating IPs. A node gets another node's WireGuard keys only if the two share an encrypted network.
+/// - A node gets the networks of its plain containers and unfinished tasks, including their services and endpoints. The ingress network has no such entries: it has no DNS names, and the published services already list its tasks.
+/// - A node gets its own tasks in full, including their secrets and configs. For an ended task, it gets only the id.
+/// - A node that runs a gateway task gets the routes, the certificates, and the responses to ACME challenges.
+/// - If the swarm has DNS zones, every node gets the data to answer queries for them.
+/// - Both nodes of a volume move or replication get their roles in it. So do the node of a lease and its witnesses.
+/// - A node gets the identities of its volumes, and its backup and restore jobs. It gets the repository's secrets only for these jobs.
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
@@ -91,7 +86,7 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
     items
 }
 
-/// Items that are the same for all nodes. The leader builds them once for each state.
+/// Assignments that are the same for all nodes. The leader builds them once for each state.
 fn common_items(state: &ClusterState) -> Items {
     let mut items = zones::items(state);
     ingress_addresses(state)
@@ -100,8 +95,7 @@ fn common_items(state: &ClusterState) -> Items {
     items
 }
 
-/// A node's parts in the work on volumes. They may depend on anything in the state, so the leader builds them for each node and each
-/// state. That must take almost no time for a node that has no such work.
+/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This must be very cheap for a node that has none.
 fn volume_items(state: &ClusterState, node_id: &str) -> Items {
     let mut items = backups::items::items(state, node_id);
     items.extend([
@@ -140,7 +134,7 @@ fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item 
     state.tasks.by(By::LiveOn, node_id).map(|task| &**task)
 }
 
-/// The places of the node's live tasks and plain containers on networks.
+/// The network attachments of the node's live tasks and plain containers.
 fn attached<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a NetworkAttachment> {
     let of_tasks = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
     of_tasks.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
@@ -153,7 +147,7 @@ fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a s
         .collect()
 }
 
-/// What all nodes are told about the swarm. [`own_swarm`] adds the fields that differ between nodes.
+/// The swarm assignment that all nodes share. [`own_swarm`] adds the fields that differ between nodes.
 fn swarm(state: &ClusterState, cluster: &Cluster) -> SwarmItem {
     let managers = state
         .nodes
@@ -202,7 +196,7 @@ fn with_keys(peer: &PeerItem, keys_are_shown: bool) -> PeerItem {
 /// Nodes with the same value of this label reach each other at their local addresses.
 const SITE_LABEL: &str = "skep.network.site";
 
-/// Has the node's WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
+/// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
 fn peer(node: &Node) -> PeerItem {
     let description = node.description.as_ref();
     let underlay = if node.data_path_address.is_empty() {
@@ -231,7 +225,7 @@ fn starts(state: &ClusterState, task: &Task) -> bool {
     on_its_way && is_wanted(task) && state.may_run(&task.node_id)
 }
 
-/// `None` if the service publishes no port through the routing mesh.
+/// Returns `None` if the service publishes no port through the routing mesh.
 fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
     if !uses_ingress(&service.ports) {
         return None;
@@ -287,7 +281,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
     let item = |address: &IngressAddress| {
         let provider = address.owners.iter().filter_map(|owner| {
             let status = match reports.get(owner)?.addresses.get(&address.index) {
-                // A node's text is not trusted to be short.
+                // Limit the length of the detail text, because it comes from a node.
                 Some(status) => ProviderStatus::new(status.state(), &status.detail),
                 None => ProviderStatus::default(),
             };
@@ -317,7 +311,7 @@ pub fn network_item(state: &ClusterState, network: &Network) -> NetworkItem {
     NetworkItem::new(network, encryption::is_encrypted(state, network))
 }
 
-/// One item for each overlay network of the service.
+/// Returns one assignment for each overlay network of the service.
 fn services<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = ServiceItem> {
     let is_overlay = |id: &str| state.networks.get(id).is_some_and(|n| !n.spec.is_node_local());
     let asked = networks_of(&service.spec).iter();
@@ -341,7 +335,7 @@ fn is_endpoint(state: &ClusterState, on: &NetworkAttachment) -> bool {
             .is_some_and(|n| !n.spec.ingress)
 }
 
-/// One item for each network on which other nodes must know the task.
+/// Returns one endpoint for each network on which other nodes must know the task.
 fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
     let Some(draining) = in_tables(state, task).or_else(|| starts(state, task).then_some(true)) else {
         return Vec::new();

@@ -100,7 +100,7 @@ struct Content {
     made_at: Timestamp,
     #[prost(string, tag = "2")]
     node_id: String,
-    /// The swarm's level is stored outside of `state`, because an older version may be unable to decode `state`.
+    /// The feature level is stored outside of `state`, because an older version may be unable to decode `state`.
     #[prost(uint32, tag = "3")]
     level: u32,
     #[prost(bytes = "vec", tag = "4")]
@@ -121,7 +121,7 @@ impl Backup {
         Ok(with_checksum([FIRST_LINE, &nonce, &sealed].concat()))
     }
 
-    /// Decrypts and parses a backup file. `newest` is the highest swarm level that this version of Skep supports.
+    /// Decrypts and parses a backup file. `newest` is the highest feature level that this version of Skep supports.
     pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, FIRST_LINE, sealed);

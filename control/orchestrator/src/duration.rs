@@ -1,6 +1,6 @@
 //! Formats durations for users.
 
-/// A rough length of time for users, such as `5 min`.
+/// Formats a rough duration for users, such as `5 min`.
 pub fn age(seconds: i64) -> String {
     match seconds.max(0) {
         seconds @ ..120 => format!("{seconds} s"),

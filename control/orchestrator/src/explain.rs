@@ -30,8 +30,7 @@ fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
     }
 }
 
-/// Lists the service's faults (`core/faults.rs`), or a summary if there are no faults. Then lists the problems of the service's tasks.
-/// A problem that several tasks share is reported once.
+/// Lists the service's health issues (`core/faults.rs`), or a summary if there are none. Then lists the problems of the service's tasks. A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
     let counted = Counted::of(state, service);
     let faults = faults::of_service(state, &counted).into_iter();

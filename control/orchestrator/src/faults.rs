@@ -1,7 +1,6 @@
-//! Decides what is wrong in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`,
-//! `skep explain`, alerts, the live page and the metrics all use these rules, so they always agree.
+//! Detects health issues in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always agree.
 //!
-//! To add a rule, write a function in this file (for volumes: in `faults/`), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
+//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
 
 mod replication;
 mod volumes;
@@ -47,7 +46,7 @@ enum Rule {
     Certificate(fn(&str, &Certificate, &Facts) -> Option<Fault>),
     Routes(fn(&str, &[String]) -> Option<Fault>),
     Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Facts) -> Option<Fault>),
-    /// Gets the time in nanoseconds, and returns findings with their objects.
+    /// Takes the current time in nanoseconds, and returns findings with the objects that they concern.
     Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
     Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
 }
@@ -59,7 +58,7 @@ pub const DISK_BYTES: u64 = 5 << 30;
 pub const CERTIFICATE_PART: i64 = 6;
 /// A certificate is never reported while it is valid for more than this many seconds.
 pub const CERTIFICATE_S: i64 = 14 * DAY;
-/// Users get a warning this many seconds before the swarm's level rises automatically.
+/// Users get a warning this many seconds before the feature level rises automatically.
 const LEVEL_NOTICE_S: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
@@ -78,7 +77,7 @@ pub struct Facts {
     pub route_errors: BTreeMap<String, Vec<String>>,
 }
 
-/// A node's disks, each keyed by the path of a folder on that disk.
+/// A node's disks, each keyed by the path of a directory on that disk.
 pub type Disks = BTreeMap<String, DiskMeasure>;
 
 /// A certificate of the gateway. Times are Unix seconds.
@@ -98,11 +97,11 @@ pub struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub finding: Finding,
-    /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the fault.
+    /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the issue.
     pub object: String,
-    /// A number that changes whenever the swarm makes progress in fixing the fault.
+    /// A number that changes whenever the swarm makes progress in fixing the issue.
     pub step: u64,
-    /// A minor fault is shown but triggers no alert.
+    /// A minor issue is shown but triggers no alert.
     pub is_minor: bool,
 }
 
@@ -206,7 +205,7 @@ fn awaited_node<'a>(state: &'a ClusterState, counted: &Counted) -> Option<&'a No
 fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
     let service = counted.service;
     let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
-    // Only an automatic rollback drops the previous spec. A manual rollback is not a fault, because the user asked for it.
+    // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user requested it.
     let by_itself = service.previous_spec.is_none();
     let (what, said) = match status.state.as_str() {
         _ if !counted.runs_always() => return None,
@@ -378,7 +377,7 @@ fn backup_is_missing(
         ),
     };
     let remedy = format!(
-        "mend the cause (skep volume repository changes the place or the key); then skep volume backup {first} --node {name}"
+        "fix the cause (skep volume repository changes the place or the key); then skep volume backup {first} --node {name}"
     );
     Some(Fault::new(
         &format!("{name}/{first}"),
@@ -404,7 +403,7 @@ fn prune_failed(state: &ClusterState) -> Option<Fault> {
     })
 }
 
-/// Reports managers that do not answer. The fault is minor if the swarm could lose one more manager and keep its quorum.
+/// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its quorum.
 fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     let (count, needed) = quorum(state, &facts.answering);
     let silent = managers(state).filter(|node| !facts.answering.contains(&node.raft_id));
@@ -418,7 +417,7 @@ fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     })
 }
 
-/// Warns that the swarm's level will soon rise automatically. After that, no node can go back to the previous version.
+/// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous version.
 fn level_rises(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     let left = level::due(state)? / 1_000_000_000 - facts.now;
     let (from, to, hours) = (state.level(), level::common(state), left.max(0) / 3600);

@@ -219,7 +219,7 @@ fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
     names.map(|name| name.name.clone()).collect()
 }
 
-/// Builds the data for a node that runs a gateway task: routes, certificates, and answers to ACME challenges.
+/// Builds the assignments for a node that runs a gateway task: routes, certificates, and responses to ACME challenges.
 pub fn items(state: &ClusterState) -> Items {
     let mut items = routes(state);
     for secret in state.secrets.values() {

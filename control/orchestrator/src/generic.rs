@@ -19,7 +19,7 @@ enum Left {
 }
 
 impl Stock {
-    /// Creates a stock in which all of the node's resources are free.
+    /// Creates a pool in which all of the node's resources are free.
     pub fn new(resources: &[GenericResource]) -> Stock {
         let mut stock = BTreeMap::new();
         for resource in resources {

@@ -27,7 +27,7 @@ pub fn is_available(state: &ClusterState, node: &Node, task: &Task) -> bool {
     }
 }
 
-/// Whether the next task of this place is still pinned.
+/// Whether the next task in this slot is still pinned. For a global service, each node is a slot.
 pub fn is_pinned(state: &ClusterState, service: &Service, place: Place, now: Timestamp) -> bool {
     // Tasks that ran in Docker Swarm have no start-up period.
     let has_started = |task: &Task| {
@@ -40,7 +40,7 @@ pub fn is_pinned(state: &ClusterState, service: &Service, place: Place, now: Tim
             .any(|task| place_of(task) == place && has_started(task))
 }
 
-/// Removes the pin of this place if it has ended. Call this before the place gets a new task.
+/// Removes the slot's pin if it has ended. Call this before the slot gets a new task.
 pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, place: Place, now: Timestamp) {
     if pin(service, place).is_some()
         && !is_pinned(state, service, place, now)

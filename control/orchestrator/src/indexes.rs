@@ -1,5 +1,4 @@
-//! Says by which keys the tables of the swarm's state find tasks, services, networks, attachments and volumes (`table.rs`). A key may depend
-//! only on its own object.
+//! Defines the secondary index keys of tasks, services, networks, attachments and volumes (`table.rs`). A key may depend only on its own object.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Checks and reads `skep.*` labels by the table in `labels/table.rs`.
+//! Validates and reads `skep.*` labels, based on the table in `labels/table.rs`.
 //!
 //! A label that is unknown or on the wrong object has no effect, and may leave a port open. The API refuses such a label when a user
 //! adds it. A label that is already stored, for example after a migration, only causes warnings.
@@ -110,7 +110,7 @@ impl Entry<'_> {
         checked.map_err(|reason| format!("invalid label {key}={value}: {reason}"))
     }
 
-    /// A typo in `skep` itself is never refused, because the label may belong to another tool.
+    /// Returns a warning if the prefix looks like a typo of `skep`. Such a label is never refused, because it may belong to another tool.
     fn misspelled_prefix(self) -> Option<String> {
         let (prefix, rest) = self.key.split_once('.')?;
         let is_close = prefix.len() <= PREFIX.len() && osa_distance(prefix, "skep") == 1;
@@ -143,7 +143,7 @@ pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
     warnings.take(MAX_WARNINGS).collect()
 }
 
-/// Warns of Traefik's labels on containers. They are not refused, because a Traefik that watches containers reads them.
+/// Warns about Traefik labels on containers. They are not refused, because a Traefik that watches containers reads them.
 pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     let mut keys = spec.task.container.labels.keys();
     let key = keys.find(|key| begins(key, "traefik.") && !spec.labels.contains_key(*key))?;

@@ -121,13 +121,13 @@ pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
     members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
 }
 
-/// Counts the managers, and also returns the size of a quorum. `answering` holds the Raft ids of the managers that respond.
+/// Counts the managers, and also returns the size of a quorum. `reachable` holds the Raft ids of the managers that respond.
 pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
     let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
     (count, count.all / 2 + 1)
 }
 
-/// Counts nodes, managers, services and tasks. `answering` holds the Raft ids of the managers that respond.
+/// Counts nodes, managers, services and tasks. `reachable` holds the Raft ids of the managers that respond.
 pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
     let steady = services(state).into_iter().filter(Counted::runs_always);
     let count = |counted: Counted| Count {

@@ -12,7 +12,7 @@ pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
 /// Unless this label is `false`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
-/// If this label is `true`, a constraint that pins the service to one node gives way when the service's volumes move.
+/// If this label is `true`, a constraint that pins the service to one node is ignored when the service's volumes move.
 pub const UNPIN_LABEL: &str = "skep.volume.unpin";
 
 /// Whether the service's tasks fill up one node after another.

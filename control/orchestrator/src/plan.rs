@@ -3,7 +3,7 @@
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
-//! A round is level-triggered: it looks at the state, not at what has changed. [`Rest`] only lets a round skip idle services.
+//! A round is level-triggered: it reads the state, not the changes. [`Rest`] only lets a round skip idle services.
 
 mod enforce;
 mod gateway;
@@ -31,8 +31,7 @@ pub use rest::Rest;
 pub use round::Plan;
 use round::{MAX_ROUND, Round, Services, Slots};
 
-/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each ingress address. `new_id`
-/// makes object ids. `rest` says which services can be skipped. `Rest::default()` skips no service.
+/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped. `Rest::default()` skips no service.
 ///
 /// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
 /// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
@@ -93,8 +92,7 @@ pub fn plan(
     round.plan
 }
 
-/// `news` says which services need planning. Returns the tasks of those services. Also returns every task that is waiting for an
-/// address or a node.
+/// Returns the tasks of the `dirty` services, which need planning. Also returns every task that is waiting for an address or a node.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let waiting = state.tasks.marked(By::Waiting).map(|task| &**task).collect();

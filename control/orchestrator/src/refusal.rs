@@ -29,7 +29,7 @@ pub fn exists(kind: &str, name: &str) -> Refused {
     )
 }
 
-/// Like [`exists`], for the objects whose refusal Swarm words more briefly.
+/// Like [`exists`], for the objects for which Swarm uses a shorter message.
 pub fn duplicate(kind: &str, name: &str) -> Refused {
     refuse(Code::AlreadyExists, format!("{kind} {name} already exists"))
 }

@@ -1,5 +1,4 @@
-//! Remembers freed addresses and subnets, and defines how long they stay unused. `LOST_REST` is also the time after which tasks on a
-//! dead node are given up.
+//! Quarantines freed addresses and subnets, so that they are not reused immediately. `LOST_REST` is also the time after which tasks on a dead node are orphaned.
 
 use std::ops::Deref;
 
@@ -61,7 +60,7 @@ impl shared_map::Key for (Timestamp, Key) {
     }
 }
 
-/// Reads like a map.
+/// The quarantined addresses. Dereferences to a read-only map.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RestingAddresses {
     all: SharedMap<Key, Rested>,
@@ -93,7 +92,7 @@ impl RestingAddresses {
         }
     }
 
-    /// Forgets the addresses whose rest is over.
+    /// Removes the addresses whose quarantine has ended.
     pub fn expire(&mut self, now: Timestamp) {
         let over = self.by_end.keys().take_while(|(until, _)| *until <= now);
         for key in over.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
@@ -101,7 +100,7 @@ impl RestingAddresses {
         }
     }
 
-    /// Lets the addresses that are held on this node rest until `until` at most.
+    /// Ends the quarantine of the addresses that are held on this node at `until` at the latest.
     pub fn shorten(&mut self, node_id: &str, until: Timestamp) {
         let later = self
             .by_end

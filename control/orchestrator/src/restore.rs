@@ -75,7 +75,7 @@ pub fn take_over(
     (node.key, node.former_key) = (key, Vec::new());
     node.trust_digest = root::digest(&root::trusted(cluster));
     node.issuer_digest = root::digest(root::signing(cluster));
-    // The host has not said yet whether it can take tasks.
+    // The host has not reported yet whether it can take tasks.
     (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
     (node.message, node.is_cut_off, node.clock_ahead_s) = (String::new(), false, 0);
     Ok(state)

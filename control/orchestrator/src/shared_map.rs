@@ -1,8 +1,6 @@
-//! A sorted map whose copies share their memory. Each log entry publishes a copy of the swarm's state, and the leader compares these
-//! copies. With a `BTreeMap`, both would take time for every object of the swarm instead of every changed object.
+//! A persistent sorted map: clones share their memory. Each log entry publishes a clone of the swarm's state, and the leader compares these clones. With a `BTreeMap`, both would cost time for every object instead of every changed object.
 //!
-//! The entries lie in a B-tree (`shared_map/tree.rs`). A copy takes constant time, and a write copies one path. A comparison skips the
-//! branches that both maps share, which the persistent maps on crates.io with a suitable licence cannot do.
+//! The entries are stored in a B-tree (`shared_map/tree.rs`). Cloning takes constant time, and a write copies one path. A comparison skips the branches that both maps share. No persistent map on crates.io with a suitable licence can do that.
 
 mod tree;
 
@@ -120,7 +118,7 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         self.get_mut(key).expect("the key was just inserted")
     }
 
-    /// Copies the whole map, but not what its values share.
+    /// Copies all shared tree nodes. Data that the values themselves share stays shared.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         let mut values = Vec::with_capacity(self.len);
         tree::values_mut(self.root.as_mut_slice(), &mut values);
@@ -147,7 +145,7 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         Some(old.last_entry().1.clone())
     }
 
-    /// Lets `change` work on a list with the root. Then adds or removes levels, so that the root has at least two children or is a single entry.
+    /// Runs `change` on a list that holds the root. Then adds or removes levels, so that the root has at least two children or is a single entry.
     fn change<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);
@@ -212,13 +210,13 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
     }
 }
 
-/// The keys or the values. An `impl Iterator` would keep the map borrowed until the end of its scope.
+/// An iterator over the keys or the values. An `impl Iterator` would keep the map borrowed until the end of its scope.
 pub type Halves<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {
     /// The links that are left in the current branch.
     links: &'a [Link<K, V>],
-    /// The links that are left in the branches above. No element is empty.
+    /// The remaining links of the ancestor branches. No element is empty.
     above: Vec<&'a [Link<K, V>]>,
 }
 

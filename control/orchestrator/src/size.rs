@@ -1,7 +1,7 @@
 //! Limits how much one change may put into the Raft log and into the managers' memory. A worker must not be able to stop the managers
 //! with a huge report, and a typing mistake in `--replicas` must not use up their memory.
 //!
-//! These limits are checked before a change is written to the log, never in `apply`. So they can change without a new level.
+//! These limits are checked before a change is written to the log, never in `apply`. So they can change without a new feature level.
 
 use prost::Message;
 use skep_model::*;
@@ -9,18 +9,17 @@ use skep_model::*;
 use crate::cron;
 use crate::refusal::invalid;
 
-/// The most tasks that one service may want at a time.
+/// The max number of tasks that one service may want at a time.
 pub const MAX_TASKS: u64 = 100_000;
-/// The most bytes that the tasks of one service may take. In a snapshot, each task has a copy of the spec.
+/// The max total size of one service's tasks, in bytes. In a snapshot, each task has a copy of the spec.
 const MAX_TASKS_BYTES: u64 = 256 << 20;
-/// The bytes of any change. An entry that does not fit into a message could never reach the other managers, and would block all later
-/// entries. The other half of the message is for the entries that are sent with it.
+/// The max size of any change, in bytes. An entry that does not fit into a message could never reach the other managers, and would block all later entries. The other half of the message is for the entries that are sent with it.
 const MAX_CHANGE: usize = MAX_MESSAGE / 2;
-/// The bytes of what a node says about itself, or about one task. Honest reports have a few KiB.
+/// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few KiB.
 const MAX_REPORT: usize = 256 << 10;
-/// The bytes of a plain container's names on a network. Every node on that network is told the names.
+/// The max size of a plain container's names on a network, in bytes. Every node on that network receives the names.
 const MAX_ATTACHMENT: usize = 16 << 10;
-/// The bytes of a text in a report. [`clip`] cuts off the rest.
+/// The max length of a text in a report, in bytes. [`clip`] truncates longer texts.
 const MAX_TEXT: usize = 16 << 10;
 /// Nodes report at most 200 networks. The search for a free subnet takes quadratic time in their number.
 const MAX_LOCAL_NETWORKS: usize = 1000;
@@ -70,7 +69,7 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Shortens a text from a node. A long error is honest, so it must not get the whole report refused.
+/// Truncates a text from a node. A long error is legitimate, so it must not cause the whole report to be refused.
 pub fn clip(text: &mut String) {
     const MARK: &str = " [...]";
     if text.len() > MAX_TEXT {

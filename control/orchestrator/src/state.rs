@@ -46,11 +46,11 @@ pub struct ClusterState {
     pub answers: Answers,
     pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
     pub volumes: Table<VolumeRecord>,
-    /// The nodes that have yet to report their volumes, each with the Raft index of the request.
+    /// The nodes that have not reported their volumes yet, each with the Raft index of the request.
     pub volume_scans: BTreeMap<String, u64>,
     pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
-    /// The time between two copies of a volume, for services without a label; 0 for no copies.
+    /// The default replication interval, for services without a label. 0 disables replication.
     pub replication_interval: Nanos,
     pub volume_replications: BTreeMap<String, Arc<VolumeReplication>>,
     pub volume_leases: BTreeMap<String, Arc<VolumeLease>>,
@@ -186,7 +186,7 @@ pub fn task_name(task: &Task) -> String {
     format!("{}.{place}.{}", task.service.name, task.id)
 }
 
-/// The position of a task within its service. A task's replacement takes the same place.
+/// Identifies a task's slot within its service. A task's replacement has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place<'a> {
     Slot(u64),

@@ -1,5 +1,4 @@
-//! Objects by id, with an index that finds them by other keys, such as the tasks of one node. `indexes.rs` says which keys each kind of
-//! object has. The index is derived from the objects: it is not stored, and needs no level.
+//! Stores objects by id, with a secondary index for other keys, such as the node of a task. `indexes.rs` defines the keys of each kind of object. The index is derived from the objects: it is not persisted, and changing it needs no new feature level.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,10 +8,10 @@ use std::sync::Arc;
 
 use crate::shared_map::{self, Iter, Prefix, Records, SharedMap};
 
-/// A kind of key.
+/// The kind of an index key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
-    /// The name of a service or a network, in lower case. The name of a volume.
+    /// The name of a service or a network, in lower case. For a volume, its exact name.
     Name,
     /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
     Network,
@@ -20,9 +19,9 @@ pub enum By {
     Node,
     /// The id of the node of a task that is assigned and has not ended. Most tasks of a node are history.
     LiveOn,
-    /// The id of a task's service. A user of a volume.
+    /// The id of a task's service. For a volume, each of its users.
     Service,
-    /// The id of the service of a task that is wanted and runs, and is no part of a job.
+    /// The service id of a wanted, running task that is not part of a job.
     RunsFor,
     /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
     Payload,
@@ -30,7 +29,7 @@ pub enum By {
     Vni,
     /// A host name, middleware or load balancer that a service defines, in lower case.
     Defines,
-    /// A name of that kind that a service's route labels refer to.
+    /// A host name, middleware or load balancer that a service's route labels refer to.
     RefersTo,
     /// Marks a wanted task that has no addresses or no node yet.
     Waiting,
@@ -56,14 +55,14 @@ impl By {
 }
 
 pub trait Indexed: Clone {
-    /// The keys by which the object is found. The text of a mark is empty.
+    /// The index keys of the object. A marker key has an empty text.
     fn keys(&self) -> Vec<(By, Cow<'_, str>)>;
 }
 
-/// An entry of the index. The entries of one key lie together, ordered by id.
+/// An entry of the index. The entries of one key are adjacent, ordered by id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// The hash of `by` and `text`. It decides only where the entries lie, so other builds may use another function.
+    /// The hash of `by` and `text`. It only determines the order of the entries, so other builds may use another hash function.
     hash: u64,
     id: Box<str>,
     by: By,
@@ -76,11 +75,11 @@ impl shared_map::Key for Key {
     }
 }
 
-/// Reads like its [`Records`].
+/// Objects by id, with a secondary index. Dereferences to its [`Records`].
 #[derive(Clone)]
 pub struct Table<T> {
     records: Records<T>,
-    /// Has a value where [`By::holds_objects`] says so.
+    /// The value is `Some` only if [`By::holds_objects`] is true for the key.
     index: SharedMap<Key, Option<Arc<T>>>,
 }
 
@@ -139,7 +138,7 @@ impl<T: Indexed> Table<T> {
         Some(old)
     }
 
-    /// Lends an object for changes. The table stores the changed object when the [`Edit`] is dropped.
+    /// Borrows an object for modification. The table stores the changed object when the [`Edit`] is dropped.
     pub fn edit(&mut self, id: &str) -> Option<Edit<'_, T>> {
         Some(Edit {
             record: self.records.get(id)?.clone(),

@@ -1,5 +1,4 @@
-//! Keeps the subnets and the addresses of nodes in parsed form, for the search for a free subnet. The state stores them as texts, and
-//! reading thousands of networks and nodes takes milliseconds.
+//! Caches the parsed subnets and node addresses, for the search for a free subnet. The state stores them as strings, and parsing them for thousands of networks and nodes takes milliseconds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,10 +10,10 @@ use skep_model::*;
 
 use crate::shared_map::Records;
 
-/// How many objects name each network.
+/// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// Derived from an earlier state, and never stored. [`Taken::after`] gives the same result whichever state that was.
+/// A cache that is derived from an earlier state, and never persisted. The result of [`Taken::after`] does not depend on which state that was.
 #[derive(Clone, Default)]
 pub struct Taken {
     nodes: Records<Node>,
@@ -27,7 +26,7 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// Reads only the nodes and networks that have changed.
+    /// Returns the cache for these nodes and networks. Reads only those that have changed.
     pub fn after(&self, nodes: &Records<Node>, networks: &Records<Network>) -> Taken {
         let (mut used, mut local) = (self.used.clone(), self.local.clone());
         follow(&mut used, &self.networks, networks, parsed_subnets);
@@ -51,7 +50,7 @@ pub fn parsed_subnets(network: &Network) -> impl Iterator<Item = IpNet> {
         .filter_map(|config| config.subnet.parse().ok())
 }
 
-/// The node's address, and its data path address if that is another one.
+/// The node's address, and its data path address if that differs.
 pub fn addresses_of(node: &Node) -> impl Iterator<Item = IpAddr> {
     let second = Some(&node.data_path_address).filter(|second| **second != node.address);
     std::iter::once(&node.address)
@@ -86,7 +85,7 @@ fn follow<'a, T, I: Iterator<Item = IpNet>>(
     }
 }
 
-/// Two states are equal whatever they have cached.
+/// Always true, so that the cache does not affect the comparison of states.
 impl PartialEq for Taken {
     fn eq(&self, _: &Taken) -> bool {
         true
@@ -95,7 +94,7 @@ impl PartialEq for Taken {
 
 impl fmt::Debug for Taken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Taken")
+        f.write_str("SubnetCache")
     }
 }
 

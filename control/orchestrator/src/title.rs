@@ -1,5 +1,4 @@
-//! Describes a change in a few words, such as "create service web". A manager may find that the other managers have lost some changes.
-//! Its error message then lists the descriptions of those changes.
+//! Describes a change in a few words, such as "create service web". When a manager detects that the other managers have lost changes, its error message lists these descriptions.
 
 use skep_model::*;
 
@@ -30,7 +29,7 @@ pub fn title(change: &Change) -> Option<String> {
     Some(text)
 }
 
-/// Lists the titles of the first `limit` commands, and counts the rest: `create config a, create config b and 3 more`.
+/// Describes the first `limit` commands, and counts the rest: `create config a, create config b and 3 more`.
 pub fn titles<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) -> String {
     let all: Vec<String> = commands
         .filter_map(|command| title(command.change.as_ref()?))

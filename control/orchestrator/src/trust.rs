@@ -22,15 +22,15 @@ use crate::state::ClusterState;
 pub enum Access {
     /// Any caller, even without a certificate.
     Anyone,
-    /// All nodes, including those that have announced that they are leaving.
+    /// Any node, including one that has announced that it is leaving.
     Leaver,
     Node,
     Manager,
-    /// Managers, including new managers that are not yet in the local state.
+    /// Any manager, including a new one that is not yet in the local state.
     Member,
 }
 
-/// The reason why a manager refuses a caller, or why a node distrusts an answer.
+/// The reason why a manager rejects a caller, or why a node distrusts a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
@@ -56,10 +56,10 @@ fn date(unix_s: i64) -> String {
     jiff::Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
-/// The information with which a manager decides whether to serve a caller.
+/// The inputs from which a manager decides whether to serve a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// This node received this list of managers when it became a manager. The node uses the list until the local state has caught up.
+    /// The list of managers that this node received when it became a manager. It is used until the local state has caught up.
     pub told: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
@@ -135,7 +135,7 @@ impl View<'_> {
         }
     }
 
-    /// The highest access that the caller's certificate gives, or `None` if the caller is no longer in the swarm.
+    /// Returns the highest access that the caller's certificate grants, or `None` if the caller is no longer in the swarm.
     pub fn level(&self, names: &CertNames) -> Option<Access> {
         let levels = [Access::Member, Access::Node, Access::Leaver];
         let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());

@@ -1,7 +1,6 @@
-//! The settings of the live page, Skep's web interface (`skep ui on`). Labels of the swarm store the settings, and a secret stores the
-//! page's certificate and key. The default listen address is also here.
+//! The settings of the dashboard, Skep's web interface (`skep ui on`). Swarm labels store the settings, and a secret stores the dashboard's certificate and key. The default listen address is also here.
 //!
-//! All managers share the page's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
+//! All managers share the dashboard's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -9,13 +8,13 @@ use skep_model::Payload;
 
 use crate::state::ClusterState;
 
-/// This swarm label has the address and port on which each manager serves the page. Without the label, the page is off.
+/// This swarm label has the address and port on which each manager serves the dashboard. Without the label, the dashboard is off.
 pub const LISTEN: &str = "skep.ui.listen";
 /// If this swarm label is present, `skep ui` may create links that allow changes.
 pub const CHANGES: &str = "skep.ui.changes";
-/// The secret with this label holds the page's certificate and key.
+/// This label marks the secret that holds the dashboard's certificate and key.
 pub const CERTIFICATE: &str = "skep.ui.certificate";
-/// The name of the secret with the page's certificate and key.
+/// The name of the secret with the dashboard's certificate and key.
 pub const SECRET: &str = "skep-ui";
 const PORT: u16 = 2378;
 
@@ -23,14 +22,14 @@ const PORT: u16 = 2378;
 pub struct Settings {
     pub listen: SocketAddr,
     pub allows_changes: bool,
-    /// The page's certificate and key, as PEM.
+    /// The dashboard's certificate and key, as PEM.
     pub pem: String,
 }
 
-/// Reads the page's settings. Returns `None` if the page is off.
+/// Reads the dashboard's settings. Returns `None` if the dashboard is off.
 ///
 /// # Errors
-/// The page is on but cannot work. The error says why.
+/// The dashboard is on but cannot work. The error says why.
 pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     let Some(cluster) = &state.cluster else {
         return Ok(None);

@@ -125,7 +125,7 @@ fn what_is_not_there_may_be_kept_for_a_moment() {
     for (name, kind) in [
         ("asleep.swarm.example.lan.", RecordType::A),
         ("web.swarm.example.lan.", RecordType::MX),
-        // There is a name below it.
+        // This name exists because it has a subdomain.
         ("_tcp.web.swarm.example.lan.", RecordType::A),
     ] {
         assert_eq!(code(name, kind), (ResponseCode::NoError, 1), "{name}");

@@ -30,7 +30,7 @@ const MAX_ADDITIONALS: usize = 8;
 pub struct Zone {
     origin: LowerName,
     names: Names,
-    /// Varies the order of addresses.
+    /// A counter that seeds the shuffling of addresses.
     turn: AtomicU64,
 }
 
@@ -92,7 +92,7 @@ impl Zone {
         ports.map(RData::SRV).collect()
     }
 
-    /// The addresses of the hosts that `answers` name, which saves the client a second query.
+    /// Returns the addresses of the hosts named in `answers`, which saves the client a second query.
     fn additionals(&self, answers: &[RData]) -> Vec<Record> {
         let hosts = answers.iter().filter_map(|data| match data {
             RData::NS(server) => Some(&server.0),
@@ -112,7 +112,7 @@ impl Zone {
             .collect()
     }
 
-    /// The last number is the TTL of negative answers (RFC 2308). No server copies the zone, so the others do not matter.
+    /// Returns the SOA record. Its last number is the TTL of negative answers (RFC 2308). The other numbers do not matter, because no server transfers the zone.
     fn soa(&self) -> RData {
         let server = self.qualify_or_origin(SERVER);
         let admin = self.qualify_or_origin("hostmaster");

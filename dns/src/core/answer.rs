@@ -9,11 +9,10 @@ use std::net::IpAddr;
 
 use crate::table::{Client, Table, Zone};
 
-/// Seconds an answer from the table may be kept. Short, because a client that caches longer goes on
-/// to call a task that has stopped.
+/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps calling a task that has stopped.
 pub const TTL_S: u32 = 2;
 
-/// The record type asked for, as far as it makes a difference to the table.
+/// The queried record type, reduced to the cases that the table distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     A,
@@ -26,37 +25,37 @@ pub enum Kind {
     Other,
 }
 
-/// What is asked.
+/// A query, in the form that the table needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// A name, in any case, without a trailing dot.
+    /// A lookup by name. The name may be in any case, and has no trailing dot.
     Name { name: String, kind: Kind },
-    /// The name of an address (PTR).
+    /// A reverse lookup (PTR).
     Reverse(IpAddr),
 }
 
-/// What is answered.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Never empty.
+    /// The name's addresses. The list is never empty.
     Addresses(Vec<IpAddr>),
-    /// The name of an address, with the network's name.
+    /// The result of a reverse lookup, as `name.network`.
     Name(String),
-    /// The name is known, but has nothing of this kind.
+    /// The name exists, but has no record of the queried type.
     NoData,
     NxDomain,
-    /// Nobody we serve.
+    /// The client is not in the table.
     Refused,
-    /// Not ours: ask upstream.
+    /// The query must be forwarded to an upstream server.
     Forward,
 }
 
-/// Answers for the client at `client`. Several addresses come in an order that `turn` decides.
+/// Resolves a query of the client at `client`. `seed` determines the order if there are several addresses.
 pub fn answer(table: &Table, client: IpAddr, question: &Question, turn: u64) -> Answer {
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return Answer::Refused;
     };
-    // A container's own server is asked from where the container is, so it reaches no more than that does.
+    // A container's own DNS server is queried from inside the container, so this reaches nothing that the container cannot reach.
     let may_forward = !client.internal_only || client.own.is_some();
     let found = match question {
         Question::Name {
@@ -109,7 +108,7 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: Kind, turn: u64) 
     None
 }
 
-/// `None` if the zone does not have the name.
+/// Returns `None` if the zone does not have the name.
 fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
     let running = zone.names.get(name)?;
     let starting = zone
@@ -138,12 +137,11 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Answe
     })
 }
 
-/// Fisher-Yates. The whole order changes, not only the start: with a rotation the successor of a dead
-/// address would get all of its clients.
+/// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its clients.
 pub fn shuffle(addresses: &mut [IpAddr], turn: u64) {
     let mut state = turn;
     for last in (1..addresses.len()).rev() {
-        // splitmix64, which turns successive turns into unrelated numbers.
+        // splitmix64, which maps consecutive seeds to unrelated numbers.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

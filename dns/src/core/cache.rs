@@ -1,8 +1,7 @@
 //! Caches answers of other name servers, including negative answers. Limits how long an answer is cached and how many records it may
 //! have. `replies.rs` caches the replies that come from the node's own table.
 //!
-//! The cache only absorbs repeated questions, such as one name that many containers ask for in the same second. Entries live for
-//! seconds.
+//! The cache only absorbs repeated queries, such as one name that many containers look up in the same second. Entries live for seconds.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,11 +9,11 @@ use std::time::Duration;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::RData;
 
-/// The longest time an answer is kept, whatever its TTL says.
+/// Max time that an answer is cached, regardless of its TTL.
 const MAX_AGE: Duration = Duration::from_secs(30);
-/// The longest time the absence of a name or record is kept.
+/// Max time that a negative answer (NXDOMAIN or no data) is cached.
 const MAX_NEGATIVE_AGE: Duration = Duration::from_secs(5);
-/// Larger answers are not kept, so that the number of entries bounds the memory.
+/// Answers with more records are not cached, so that the number of entries bounds the memory.
 const MAX_RECORDS: usize = 32;
 
 #[derive(Debug)]
@@ -24,7 +23,7 @@ struct Entry {
     expires: Duration,
 }
 
-/// Upstream answers by question. Times are durations since any fixed moment and never go back.
+/// Caches upstream answers by query. Times are monotonic durations since an arbitrary fixed point.
 #[derive(Debug)]
 pub struct Cache {
     entries: HashMap<Query, Entry>,
@@ -39,7 +38,7 @@ impl Cache {
         }
     }
 
-    /// The kept answer, its TTLs less by the time it has lain here.
+    /// Returns the cached answer, with its TTLs reduced by its age.
     pub fn get(&self, query: &Query, now: Duration) -> Option<Message> {
         let entry = self.entries.get(&key(query))?;
         if now >= entry.expires {
@@ -58,8 +57,7 @@ impl Cache {
         Some(message)
     }
 
-    /// Keeps an answer if it may be kept. When the cache is full of living entries it is not kept:
-    /// they go within `MAX_AGE`, and a flood of random names shall not drive out useful ones.
+    /// Caches an answer if it is cacheable. If the cache is full of unexpired entries, the new answer is dropped: the entries expire within `MAX_AGE`, and a flood of random names must not evict useful ones.
     pub fn put(&mut self, query: &Query, message: &Message, now: Duration) {
         let Some(age) = age(message) else { return };
         let key = key(query);
@@ -83,7 +81,7 @@ impl Cache {
     }
 }
 
-/// Names hash regardless of case, but lower case keeps the stored form the same too.
+/// Lowercases the name. Hashing ignores case anyway, but this also normalizes the stored key.
 fn key(query: &Query) -> Query {
     let mut key = query.clone();
     key.set_name(query.name().to_lowercase());
@@ -100,7 +98,7 @@ fn age(message: &Message) -> Option<Duration> {
             let ttl_s = message.answers.iter().map(|record| record.ttl).min()?;
             Duration::from_secs(u64::from(ttl_s)).min(MAX_AGE)
         }
-        // RFC 2308 section 5: the lesser of the SOA's TTL and its minimum field; without SOA not at all.
+        // RFC 2308 section 5: cache for the lesser of the SOA's TTL and its minimum field, and not at all without an SOA.
         ResponseCode::NoError | ResponseCode::NXDomain => {
             let ttl_s = message.authorities.iter().find_map(|record| match &record.data {
                 RData::SOA(soa) => Some(record.ttl.min(soa.minimum)),

@@ -10,12 +10,12 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::answer::{Answer, Kind, Question, TTL_S, answer};
 use crate::table::Table;
 
-/// Bytes of a UDP reply that no path fragments (DNS flag day 2020), and what we offer to others.
+/// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises it with EDNS.
 pub const UDP_PAYLOAD: u16 = 1232;
-/// Bytes of a query. Real queries are far shorter. A longer datagram is cut and then found malformed.
+/// Max query size in bytes. Real queries are far shorter. A longer datagram is truncated, and then rejected as malformed.
 pub const MAX_QUERY: usize = 4096;
 const HEADER_LEN: usize = 12;
-/// Bytes of the shortest record: the root's name, type, class, TTL and length.
+/// Size of the shortest record in bytes: the root name, type, class, TTL and length.
 const LEAST_RECORD: usize = 11;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,32 +27,31 @@ pub enum Transport {
 /// What to do with a received message.
 #[derive(Debug)]
 pub enum Step {
-    /// Not a query at all: answering could be used for reflection or start a loop.
+    /// The message is not a query. Responding could enable reflection attacks or start a loop.
     Ignore,
     Reply(Vec<u8>),
     Forward(Request),
 }
 
-/// A well-formed query with one question, and how large its reply may be.
+/// A well-formed query with one question, and the size limit of its reply.
 #[derive(Clone, Debug)]
 pub struct Request {
     metadata: Metadata,
     query: Query,
     has_edns: bool,
     limit: u16,
-    /// Whether this server asks others for the client.
+    /// Whether this server offers recursion to the client.
     recurses: bool,
 }
 
-/// Reads a query. The error is the reply to a query that cannot be answered, or `None` for a message that is no query.
+/// Parses a query. The error holds the error reply to send, or `None` if the message is not a query.
 pub(crate) fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, Option<Vec<u8>>> {
     let header = bytes.first_chunk::<HEADER_LEN>().ok_or(None)?;
     if header[2] & 0x80 != 0 {
         return Err(None);
     }
     let malformed = || Some(bare_reply(header, ResponseCode::FormErr));
-    // The counts are looked at before anything is parsed: the parser reserves room for as many questions
-    // and records as the header claims.
+    // Check the counts before parsing, because the parser allocates for as many questions and records as the header claims.
     let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
     if count(4) != 1 || (count(6) + count(8) + count(10)) * LEAST_RECORD > bytes.len() {
         return Err(malformed());
@@ -78,8 +77,7 @@ pub(crate) fn edns() -> Edns {
     edns
 }
 
-/// A reply that only says "ask by TCP", and is no longer than the query. `None`: the query cannot be answered by TCP either, or its
-/// name is compressed, which would make the reply longer.
+/// Returns an empty reply with the TC bit, which makes the client retry over TCP. It is never longer than the query. Returns `None` if the query would fail over TCP too, or if its name is compressed, which would make the reply longer.
 pub fn ask_by_tcp(bytes: &[u8]) -> Option<Vec<u8>> {
     let request = read(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);
@@ -87,12 +85,12 @@ pub fn ask_by_tcp(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(request.encode(message)).filter(|reply| reply.len() <= bytes.len())
 }
 
-/// Whether a reply says that the query could not be read.
+/// Whether a reply is a header-only FORMERR.
 pub fn says_malformed(reply: &[u8]) -> bool {
     reply.len() == HEADER_LEN && reply[3] == ResponseCode::FormErr.low()
 }
 
-/// Answers `bytes` from the table, or says that upstream must be asked. `turn` orders several addresses.
+/// Answers the query in `bytes` from the table, or says that it must be forwarded. `seed` determines the order of the addresses.
 pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, turn: u64) -> Step {
     let request = match read(bytes, transport, true) {
         Ok(request) => request,
@@ -108,11 +106,11 @@ pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport
     }
 }
 
-/// A reply of nothing but a header, for what could not be read any further.
+/// Returns a reply that consists only of a header, for a query that could not be parsed.
 fn bare_reply(header: &[u8; HEADER_LEN], code: ResponseCode) -> Vec<u8> {
     let mut reply = vec![0; HEADER_LEN];
     reply[..2].copy_from_slice(&header[..2]);
-    // QR, and OPCODE and RD as they came.
+    // Set QR, and copy OPCODE and RD from the query.
     reply[2] = 0x80 | (header[2] & 0x79);
     reply[3] = code.low();
     reply
@@ -132,7 +130,7 @@ fn question(query: &Query) -> Question {
         RecordType::MX => Kind::Mx,
         _ => Kind::Other,
     };
-    // Escapes odd bytes (a dot within a label among them), so that nothing but the name itself matches.
+    // `to_ascii` escapes special bytes, including a dot within a label, so the text cannot match a different name.
     let mut name = query.name().to_ascii();
     if name.ends_with('.') {
         name.pop();
@@ -164,7 +162,7 @@ impl Request {
         &self.query
     }
 
-    /// The same question for an upstream server. The name's case is the caller's to vary.
+    /// Builds the same query for an upstream server. The caller passes `name`, and may randomize its case.
     pub fn for_upstream(&self, id: u16, name: Name) -> Message {
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
@@ -176,14 +174,14 @@ impl Request {
         message
     }
 
-    /// Passes on an upstream's answer under this request's id, question and size limit.
+    /// Encodes an upstream's answer as the reply to this request, with the request's id, question and size limit.
     pub fn relay(&self, upstream: &Message) -> Vec<u8> {
         let mut message = self.response(upstream.metadata.response_code);
         message.answers.clone_from(&upstream.answers);
         message.authorities.clone_from(&upstream.authorities);
         message.additionals.clone_from(&upstream.additionals);
         for record in &mut message.answers {
-            // Upstream saw the name in another mix of cases; names compare regardless of case.
+            // The upstream query had a randomized case, so restore the client's spelling. The comparison ignores case.
             if record.name == *self.query.name() {
                 record.name = self.query.name().clone();
             }
@@ -191,7 +189,7 @@ impl Request {
         self.encode(message)
     }
 
-    /// A reply with a code and no record.
+    /// Returns a reply with a response code and no records.
     pub fn refuse(&self, code: ResponseCode) -> Vec<u8> {
         let mut message = self.response(code);
         message.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
@@ -206,7 +204,7 @@ impl Request {
     }
 
     fn pointer(&self, name: &str) -> Vec<u8> {
-        // A name that DNS cannot carry (longer than 255 bytes, or a label above 63) is no data.
+        // A name that DNS cannot encode (over 255 bytes, or a label over 63) yields an empty answer.
         let name = Name::from_ascii(name).ok().map(|mut name| {
             name.set_fqdn(true);
             RData::PTR(PTR(name))
@@ -224,7 +222,7 @@ impl Request {
     fn response(&self, code: ResponseCode) -> Message {
         let mut message = Message::response(self.metadata.id, self.metadata.op_code);
         message.metadata = Metadata::response_from_request(&self.metadata);
-        // glibc takes an empty answer without this bit for a lame delegation and asks the next server.
+        // Without this bit, glibc treats an empty answer as a lame delegation and asks the next server.
         message.metadata.recursion_available = self.recurses;
         message.metadata.response_code = code;
         message.add_query(self.query.clone());
@@ -234,8 +232,7 @@ impl Request {
         message
     }
 
-    /// Encodes within the size limit. What does not fit goes from the end, and TC is set when an answer
-    /// went: resolvers without TCP (musl before 1.2.4) use the answers that are left.
+    /// Encodes a message within the size limit. Drops records from the end until it fits, and sets TC if an answer record was dropped. Resolvers without TCP support (musl before 1.2.4) use the remaining answers.
     fn encode(&self, mut message: Message) -> Vec<u8> {
         loop {
             let Ok(bytes) = message.to_vec() else {

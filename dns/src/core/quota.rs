@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use skep_common::limiter::Source;
 
-/// Questions of a client in a second. Resolvers that keep answers ask far less.
+/// Max queries per second from one client. Caching resolvers send far fewer.
 const RATE: u64 = 500;
-/// Full answers by UDP in a second to all clients of a /24 or /48. A forger must not flood a network through its many addresses.
+/// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a network by spoofing many of its addresses.
 const RATE_OF_NETWORK: u64 = 5000;
-/// Seconds for which a client may save up its questions.
+/// The burst size, in seconds' worth of the rate.
 const BURST_S: u64 = 2;
-/// Clients that are remembered.
+/// Max number of clients that are tracked.
 const MOST: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Answer,
-    /// Say no more than "ask by TCP": that is of no use to who forged the sender, and a real client gets its answer.
+    /// Send only a truncated reply. It gives a spoofing attacker no amplification, and a real client retries over TCP.
     SayLess,
     Ignore,
 }
 
-/// What each client has left. `now` is always the time since any fixed moment.
+/// The remaining quota of each client. `now` is always the time since an arbitrary fixed point.
 #[derive(Debug, Default)]
 pub struct Quota {
     datagrams: Buckets<RATE>,
@@ -33,7 +33,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Counts a question by UDP.
+    /// Counts a UDP query, and decides how to respond.
     pub fn ask(&mut self, client: Source, now: Duration) -> Verdict {
         let bucket = self.datagrams.of(client, now);
         if !bucket.spend(1) {
@@ -49,22 +49,22 @@ impl Quota {
         }
     }
 
-    /// Counts work for a connection that costs as much as this many questions. False: the client has to wait.
+    /// Charges a client's TCP quota for work that is worth `cost` queries. Returns false if the client has to wait.
     pub fn spend(&mut self, client: Source, questions: u64, now: Duration) -> bool {
         self.connections.of(client, now).spend(questions)
     }
 }
 
-/// Token buckets that gain `PER_SECOND` questions in a second.
+/// Token buckets that refill at `PER_SECOND` queries per second.
 #[derive(Debug, Default)]
 struct Buckets<const PER_SECOND: u64>(HashMap<Source, Bucket>);
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
-    /// In millionths of a question.
+    /// The remaining tokens. One token is a millionth of a query.
     left: u64,
     at: Duration,
-    /// Whether the last question above the quota got a short reply.
+    /// Whether the last query above the quota got a truncated reply.
     says_less: bool,
 }
 
@@ -92,7 +92,7 @@ impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
         bucket.left.saturating_add(gained).min(Self::FULL)
     }
 
-    /// Forgets the clients that asked nothing for a while. Forgets all clients if that frees too little: their senders are forged.
+    /// Evicts the clients whose buckets are full again. If that frees too little, the source addresses are spoofed, and all clients are evicted.
     fn forget(&mut self, now: Duration) {
         self.0.retain(|_, bucket| Self::left(bucket, now) < Self::FULL);
         if self.0.len() > MOST / 2 {
@@ -121,7 +121,7 @@ mod tests {
         IpAddr::from(number.to_be_bytes()).into()
     }
 
-    /// How many full answers and how many short ones there are.
+    /// Counts the full responses and the truncated ones.
     fn count(verdicts: impl Iterator<Item = Verdict>) -> (u64, u64) {
         let verdicts: Vec<Verdict> = verdicts.collect();
         let of = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count() as u64;

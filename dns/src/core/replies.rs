@@ -1,6 +1,6 @@
 //! Caches a limited number of replies from the node's own table until the table changes. `cache.rs` caches answers of other servers.
 //!
-//! Tasks ask for the same few names again and again. A client that repeats a question gets the same reply.
+//! Tasks look up the same few names again and again. A client that repeats a query gets the same reply.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,16 +8,16 @@ use std::sync::{Arc, Weak};
 
 use crate::table::Table;
 
-/// Replies that one listener keeps; one more, and all are forgotten.
+/// Max replies that one listener caches. When the limit is reached, the cache is cleared.
 const MAX_REPLIES: usize = 256;
-/// Bytes of a query whose reply is kept. A name's question is shorter.
+/// Max size of a query whose reply is cached, in bytes. An ordinary lookup is shorter.
 const MAX_QUERY: usize = 128;
 const ID: usize = 2;
 
-/// By client, and by query without its id.
+/// Caches encoded replies, keyed by client and by the query without its id.
 #[derive(Debug, Default)]
 pub struct Replies {
-    /// Weak, because each idle listener would otherwise keep an old table in memory.
+    /// The table that the replies came from. The reference is weak, because each idle listener would otherwise keep an old table in memory.
     table: Weak<Table>,
     count: usize,
     kept: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
@@ -28,7 +28,7 @@ impl Replies {
         std::ptr::eq(self.table.as_ptr(), Arc::as_ptr(table))
     }
 
-    /// What this table's answer was.
+    /// Returns the cached reply with the query's id, if the cache was filled from `table`.
     pub fn get(&self, table: &Arc<Table>, client: IpAddr, query: &[u8]) -> Option<Vec<u8>> {
         if !self.is_for(table) {
             return None;
@@ -39,7 +39,7 @@ impl Replies {
         Some(reply)
     }
 
-    /// Keeps a reply, if it is the table's and the next one would be the same.
+    /// Caches a reply if it came from the table and would be the same next time.
     pub fn put(&mut self, table: &Arc<Table>, client: IpAddr, query: &[u8], reply: &[u8]) {
         if query.len() > MAX_QUERY || !is_lasting(reply) {
             return;
@@ -56,7 +56,7 @@ impl Replies {
     }
 }
 
-/// Authoritative, unlike what upstream said, and with one record at most: several come in another order each time.
+/// Whether a reply is authoritative (so not from upstream) and has at most one answer. Several answers are shuffled for each query.
 fn is_lasting(reply: &[u8]) -> bool {
     reply.len() > 8 && reply[2] & 4 != 0 && reply[6] == 0 && reply[7] <= 1
 }
@@ -67,7 +67,7 @@ mod tests {
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 1, 5));
 
-    /// A header with this many answers, and something behind it.
+    /// Returns a header with this answer count, followed by some bytes.
     fn reply(flags: u8, answers: u8) -> Vec<u8> {
         vec![0, 1, flags, 0, 0, 1, 0, answers, 0, 0, 0, 0, 7]
     }

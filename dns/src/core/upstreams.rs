@@ -2,12 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// glibc's and musl's MAXNS: further servers are not asked by anybody else either.
+/// Same as MAXNS in glibc and musl, which also ignore further servers.
 const MAX: usize = 3;
 const PORT: u16 = 53;
 
-/// The name servers of a resolv.conf in order (resolv.conf(5)), at most three. A server on the loopback is
-/// kept: the forwarder runs on the node itself. Scoped IPv6 addresses and what is no address are left out.
+/// Returns the first three name servers of a resolv.conf, in order (resolv.conf(5)). Loopback servers are kept, because the forwarder runs on the node itself. Scoped IPv6 addresses and invalid addresses are skipped.
 pub fn upstreams(resolv_conf: &str) -> Vec<SocketAddr> {
     resolv_conf
         .lines()

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::core::message::MAX_QUERY;
 
-/// The longest wait for the next whole query, and for room to write a reply.
+/// Timeout for reading the next complete query, and for writing a reply.
 pub const IDLE: Duration = Duration::from_secs(10);
 
 pub async fn read_query(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {

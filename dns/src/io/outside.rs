@@ -33,21 +33,21 @@ mod tests;
 
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
-/// On all addresses and both ports together.
+/// The connection limits, which all addresses and both ports share.
 const CONNECTIONS: Limits = Limits {
     in_all: 512,
     of_one: 32,
     grace: Duration::ZERO,
 };
 const BACKLOG: i32 = 1024;
-/// A TLS handshake counts as this many questions.
+/// A TLS handshake is charged as this many queries.
 const HANDSHAKE: u64 = 5;
-/// How long a connection waits before it looks again whether its client has quota.
+/// How long a throttled connection waits before it checks its client's quota again.
 const THROTTLE: Duration = Duration::from_millis(100);
 /// Ports below this one belong to servers.
 const FIRST_CLIENT_PORT: u16 = 1024;
 
-/// A port of an address that could not be had.
+/// A port could not be bound on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("bind port {port}/{transport} of {address}: {source}")]
 pub struct Busy {
@@ -66,7 +66,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// The address need not be on this node yet: an ingress address may come at any time.
+    /// Binds all ports on `address`. The address need not be on this node yet, because a floating IP may arrive at any time.
     ///
     /// # Errors
     /// Another process has one of the ports.
@@ -88,7 +88,7 @@ impl Sockets {
         })
     }
 
-    /// Answers there until the tasks are dropped. Has to be called in a runtime.
+    /// Serves on these sockets until the returned tasks are dropped. Call this within a tokio runtime.
     pub fn serve(self, answers: &Arc<Answers>, tls: Arc<ServerConfig>) -> io::Result<JoinSet<Infallible>> {
         let mut tasks = JoinSet::new();
         tasks.spawn(datagrams(UdpSocket::from_std(self.udp)?, Arc::clone(answers)));
@@ -114,7 +114,7 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
         }
     }
     if kind == Type::STREAM {
-        // Connections that have ended do not hold up a restart. For UDP it would hide that another process has the port.
+        // SO_REUSEADDR lets a restart bind despite connections in TIME_WAIT. On UDP, it would hide that another process has the port.
         socket.set_reuse_address(true)?;
     } else {
         send_buffer::enlarge(&socket)?;
@@ -133,7 +133,7 @@ async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
             warn!(error = %chain(&error), "receive a DNS query from outside");
             sleep(ERROR_PAUSE).await;
         }
-        // Connections get their turn in a flood of datagrams.
+        // Yield, so that a UDP flood does not starve the TCP connections.
         yield_now().await;
     }
 }
@@ -197,12 +197,12 @@ impl Connection<'_> {
             let reply = reply.ok_or(ErrorKind::InvalidData)?;
             self.place.renew();
             write_reply(&mut stream, &reply).await?;
-            // Other clients get their turn, however many questions this one has sent ahead.
+            // Yield, so that a client that pipelines many queries does not starve the others.
             yield_now().await;
         }
     }
 
-    /// A client above its quota is slowed down. A resolver would pass a refusal on to its own clients.
+    /// Delays a client that is above its quota. Refusing would be worse, because a resolver passes a refusal on to its own clients.
     async fn wait_for_quota(&self, questions: u64) {
         while !self.answers.spend(self.client, questions) {
             sleep(THROTTLE).await;
@@ -210,7 +210,7 @@ impl Connection<'_> {
     }
 }
 
-/// What all sockets share.
+/// The state that all sockets share.
 pub struct Answers {
     catalog: watch::Receiver<Arc<Catalog>>,
     quota: Mutex<Quota>,

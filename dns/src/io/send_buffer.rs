@@ -9,8 +9,7 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// In bytes; the kernel doubles the value. That is more than the queues of all neighbours in a /24 hold (`unres_qlen_bytes` each).
-/// Memory is used only while replies wait.
+/// The buffer size in bytes; the kernel doubles the value. That is more than the queues of all neighbours in a /24 hold (`unres_qlen_bytes` each). Memory is used only while replies wait.
 const SIZE: usize = 32 << 20;
 
 /// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.

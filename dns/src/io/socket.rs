@@ -14,11 +14,10 @@ use tokio::sync::oneshot;
 
 use crate::table::Inside;
 
-/// SO_MARK of questions that are asked inside a container ("skdn"): rules there that lead the container's own questions to
-/// this server leave these alone.
+/// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. The rules there that redirect the container's queries to this server skip packets with this mark.
 pub const INSIDE_MARK: u32 = 0x736b_646e;
 
-/// A name server, and from where it is asked.
+/// A name server, and the network namespace from which it is queried.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
     Here(SocketAddr),
@@ -33,7 +32,7 @@ impl Target<'_> {
         }
     }
 
-    /// A socket that hears this server only.
+    /// Opens a connected UDP socket, which receives only from this server.
     pub async fn udp(self) -> io::Result<UdpSocket> {
         let socket = match self {
             Self::Here(address) => {
@@ -62,13 +61,13 @@ impl Target<'_> {
     }
 }
 
-/// A socket stays in the namespace it was made in, a thread that entered one too: hence one for each socket.
+/// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the namespace that it has entered. The socket stays in that namespace too.
 async fn open(server: &Inside, kind: SockType) -> io::Result<OwnedFd> {
     let (sender, made) = oneshot::channel();
     let server = server.clone();
     thread::Builder::new()
         .name("dns-inside".to_string())
-        // Nobody waits any more if the question has run out of time.
+        // A send error is ignored: the receiver is gone if the query has timed out.
         .spawn(move || drop(sender.send(make(&server, kind))))?;
     made.await.map_err(io::Error::other)?
 }

@@ -17,14 +17,13 @@ use crate::core::message::{MAX_QUERY, Transport};
 use crate::core::replies::Replies;
 use crate::service::{First, Origin, Service};
 
-/// Before the socket is read again after an error, so that a lasting one does not spin.
+/// Delay before the socket is read again after an error, so that a persistent error does not cause a busy loop.
 pub const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
-/// Queries that are answered in a row before the rest of the server gets its turn.
+/// Max queries to handle in a row before yielding to other tasks.
 pub const BATCH: usize = 64;
 
-/// Serves until `stop` is cancelled, then finishes what is being asked upstream.
-/// Only such questions get a task of their own, and their number is bounded by admission.
+/// Serves until `stop` is cancelled, then finishes the pending upstream queries. Only upstream queries get their own task, and admission control bounds their number.
 pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
@@ -37,7 +36,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
                 report(done);
                 continue;
             }
-            // Tasks that have lost their place must end before a flood starts more.
+            // Bound the tasks: those that lost their slot must end before a flood starts more.
             ready = socket.readable(), if pending.len() < 2 * PENDING.in_all => ready,
         };
         if let Err(error) = ready.and_then(|()| {
@@ -61,7 +60,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
     }
 }
 
-/// Answers what has come.
+/// Handles up to [`BATCH`] queries that are waiting on the socket.
 fn batch(
     socket: &Arc<UdpSocket>,
     service: &Service,
@@ -97,14 +96,14 @@ fn batch(
     Ok(())
 }
 
-/// A reply that finds no room is lost, as any datagram may be: the client asks again.
+/// Sends a reply without waiting. If the send buffer is full, the reply is dropped, and the client retries.
 pub fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
     if let Err(error) = socket.try_send_to(reply, client) {
         debug!(%client, error = %chain(&error), "send a DNS reply over UDP");
     }
 }
 
-/// A panic in a query's task costs that query; it is ours to fix, so it is said aloud.
+/// Logs a panic in a query's task. It loses only that query, but it is a bug.
 fn report(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done
         && error.is_panic()

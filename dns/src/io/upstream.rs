@@ -1,8 +1,7 @@
 //! Forwards queries to other name servers, with timeouts and retries. Limits the pending queries in total and per container.
 //! `core/cache.rs` decides how long answers are cached.
 //!
-//! Each question has its own connected socket, so the kernel drops answers from other senders. A random port, a random id and a random
-//! mix of upper and lower case in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).
+//! Each query has its own connected socket, so the kernel drops responses from other senders. A random port, a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452; draft-vixie-dnsext-dns0x20).
 //!
 //! If a container has its own DNS servers, its queries go to them. Those answers are not cached, because other containers may get
 //! other answers.
@@ -23,13 +22,13 @@ use crate::core::message::Request;
 use crate::io::socket::Target;
 use crate::table::Inside;
 
-/// All of one question's attempts together. Below the 5 s after which glibc asks again.
+/// Timeout for all attempts of one query together. It is below the 5 s after which glibc retries.
 const DEADLINE: Duration = Duration::from_secs(4);
-/// The time one server is given, by round. Every server is asked once a round.
+/// The timeout per server in each round. Every server is queried once per round.
 const ROUNDS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
-/// For a container's own server, which may first have to give up one of its servers (Docker's does after 4 s).
+/// Timeout for a container's own server, which may first have to time out one of its upstreams (Docker's does after 4 s).
 const INSIDE_DEADLINE: Duration = Duration::from_secs(5);
-/// Questions that wait for another server. A question that is not answered within the first round will probably never be.
+/// Limits for pending upstream queries. The grace period is one round, because a query that is unanswered by then will probably stay so.
 pub const PENDING: Limits = Limits {
     in_all: 512,
     of_one: 64,
@@ -61,14 +60,14 @@ pub enum UpstreamError {
 #[derive(Debug)]
 pub struct Upstream {
     servers: watch::Receiver<Vec<SocketAddr>>,
-    /// This server, which is not asked, whoever names it.
+    /// This server's own address. It is never queried, even if it is listed as an upstream.
     own: SocketAddr,
     kept: Mutex<Kept>,
     started: Instant,
     places: Places,
 }
 
-/// What these servers said.
+/// The cached answers, and the list of servers that they came from.
 #[derive(Debug)]
 struct Kept {
     servers: Vec<SocketAddr>,
@@ -84,10 +83,10 @@ impl Kept {
     }
 }
 
-/// What a server's reply over UDP amounts to.
+/// The outcome of an exchange over UDP.
 enum Received {
     Answer(Message),
-    /// Truncated, or the server does not keep the name's case: ask over TCP, where nobody can guess.
+    /// The response was truncated, or did not preserve the name's case. Retry over TCP, where responses cannot be spoofed.
     AskByTcp,
 }
 
@@ -106,7 +105,7 @@ impl Upstream {
         self.kept().cache.get(request.query(), self.started.elapsed())
     }
 
-    /// What the present servers said: others may know other names.
+    /// Locks the cache. Clears it first if the servers have changed, because other servers may know other names.
     fn kept(&self) -> MutexGuard<'_, Kept> {
         let mut kept = self.kept.lock();
         let servers = self.servers.borrow();
@@ -117,16 +116,15 @@ impl Upstream {
         kept
     }
 
-    /// Takes a place among the questions that wait. Another question may lose its place for it.
+    /// Takes a slot for a pending query. This may evict another pending query.
     pub fn admit(&self, client: IpAddr) -> Place {
         self.places.take(client)
     }
 
-    /// Asks the servers in order, twice, and keeps the answer for a little while.
+    /// Queries the servers in order, for up to two rounds, and caches the answer briefly.
     ///
     /// # Errors
-    /// The last server's failure, when none gave an answer within [`DEADLINE`]. A server that refuses
-    /// or fails (SERVFAIL) counts as an answer only if no other gives a better one.
+    /// Returns the last server's error if none answered within [`DEADLINE`]. A REFUSED or SERVFAIL response is returned only if no other server gives a better one.
     pub async fn resolve(&self, request: &Request) -> Result<Message, UpstreamError> {
         let end = Instant::now() + DEADLINE;
         let mut last = Err(UpstreamError::NoServer);
@@ -148,7 +146,7 @@ impl Upstream {
                     return last;
                 }
             }
-            // Asking again helps against a lost datagram, not against a server that said no.
+            // Another round helps against packet loss, but not against a server that responded with an error.
             if last.is_ok() {
                 break;
             }
@@ -156,7 +154,7 @@ impl Upstream {
         last
     }
 
-    /// Unless there are other servers by now.
+    /// Caches an answer, unless the list of servers has changed meanwhile.
     fn keep(&self, servers: &[SocketAddr], request: &Request, message: &Message) {
         let mut kept = self.kept();
         if kept.servers == servers {
@@ -165,10 +163,10 @@ impl Upstream {
     }
 }
 
-/// Asks a container's own server. It has servers of its own and tries them by itself.
+/// Queries a container's own server. That server has its own upstreams, and retries them itself.
 ///
 /// # Errors
-/// When it does not answer within [`INSIDE_DEADLINE`].
+/// Fails if the server does not respond within [`INSIDE_DEADLINE`].
 pub async fn ask_inside(server: &Inside, request: &Request) -> Result<Message, UpstreamError> {
     let asked = timeout(INSIDE_DEADLINE, exchange(Target::Inside(server), request)).await;
     let server = server.address;
@@ -185,7 +183,7 @@ fn is_final(message: &Message) -> bool {
 async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, UpstreamError> {
     let server = target.address();
     let mut name = request.query().name().clone();
-    // Nobody else hears or answers what is asked inside a container, and Docker has known names in one case only.
+    // Do not randomize the case inside a container. Nobody can spoof a response there, and Docker has matched names case-sensitively.
     if matches!(target, Target::Here(_)) {
         name.randomize_label_case();
     }
@@ -255,7 +253,7 @@ async fn talk_tcp(target: Target<'_>, bytes: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// Whether a message answers this very question (names compare regardless of case).
+/// Whether `message` is the response to this query. Names are compared case-insensitively.
 fn fits(question: &Message, message: &Message) -> bool {
     message.metadata.message_type == MessageType::Response
         && message.metadata.id == question.metadata.id

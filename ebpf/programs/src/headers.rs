@@ -138,7 +138,7 @@ mod tests {
             ..Headers::default()
         };
         assert!(reset(TCP_RST | TCP_ACK, 0).refuses());
-        // A connection that is cut, and its remains.
+        // A connection that is reset, and its remaining packets.
         assert!(!reset(TCP_RST | TCP_ACK, 4711).refuses());
         assert!(!reset(TCP_RST, 0).refuses());
         assert!(!reset(TCP_SYN | TCP_ACK, 0).refuses());

@@ -4,9 +4,7 @@
 //! Only the leader orders certificates. It stores its progress in secrets and configs (`certificates/core/stock.rs`), so the next
 //! leader can continue an order.
 //!
-//! For an order, the leader first stores a key for the certificate and places the order. It then stores the answers to the server's
-//! challenges, and waits until all gateways have them, because the server may ask any gateway. Finally it sends the public key and
-//! stores the certificate, which all gateways then receive.
+//! For an order, the leader first stores a key for the certificate and places the order. It then stores the challenge responses, and waits until all gateways have them, because the server may query any gateway. Finally it sends the public key and stores the certificate, which all gateways then receive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +20,10 @@ pub mod core;
 pub mod io;
 mod work;
 
-/// How long changes of the swarm are collected before a pass. They come in bursts, and most do not concern certificates.
+/// How long state changes are collected before a pass. They come in bursts, and most do not concern certificates.
 const GATHER: Duration = Duration::from_millis(500);
 
-/// Works whenever this node's manager leads. Runs for ever.
+/// Manages certificates whenever this node is the leader. Never returns.
 pub async fn run(node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>, clock: Clock) {
     leading(&node_id, manager, |manager| {
         work(Work::new(manager, clock.clone()))

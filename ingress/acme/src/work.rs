@@ -30,28 +30,28 @@ use shelf::Shelf;
 
 mod shelf;
 
-/// The time between two passes while no order is under way. Changes of the swarm start a pass at once.
+/// The time between two passes while no order is in flight. A state change starts a pass immediately.
 const IDLE: Duration = Duration::from_secs(60);
-/// The time between two passes while an order is under way.
+/// The time between two passes while an order is in flight.
 const BUSY: Duration = Duration::from_millis(200);
-/// The time between two questions about an order that waits for the server or a gateway.
+/// How often an order is polled while it waits for the server or a gateway.
 const ASK: Duration = Duration::from_secs(1);
-/// How long to wait after all nodes have an answer, because their gateways get it a moment later.
+/// How long to wait after all nodes have a challenge response, because their gateways receive it slightly later.
 const SETTLE: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const QUIET: Duration = Duration::from_secs(60);
-/// How long an order is left alone after an error. Longer than [`QUIET`], so that other orders come first afterwards.
+/// How long an order is skipped after an error. Longer than [`QUIET`], so that other orders go first afterwards.
 const SET_ASIDE: Duration = Duration::from_secs(70);
-/// The time between two batches of questions about renewals. A new leader must ask about each certificate.
+/// The time between two batches of renewal info queries. A new leader must query every certificate.
 const RENEWALS: Duration = Duration::from_secs(5);
-/// Seconds until a server is asked again when to renew a certificate, if it gave no answer.
+/// Seconds until renewal info is requested again, if the server provided none.
 const UNANSWERED: i64 = 6 * 3600;
 
 #[derive(Debug, thiserror::Error)]
 enum WorkError {
     #[error(transparent)]
     Acme(#[from] AcmeError),
-    /// The next pass decides anew.
+    /// The next pass plans again.
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error("make a key, or a request with it")]
@@ -68,7 +68,7 @@ enum WorkError {
     Lost(Refusal),
 }
 
-/// The work of one term as leader.
+/// The certificate controller. It lives for one term as leader.
 pub struct Work {
     manager: Arc<Manager>,
     clock: Clock,
@@ -77,16 +77,16 @@ pub struct Work {
     table: Option<Table>,
     known: Known,
     renewals: Renewals,
-    /// The orders that were lately sent to the server. `None`: before the first pass.
+    /// The orders that were recently sent to the server. `None` before the first pass.
     tries: Option<Vec<Try>>,
-    /// When each order is looked at again, by the order's id.
+    /// When each order is polled next, by order id.
     due: BTreeMap<String, Instant>,
-    /// Ids of orders whose answers all nodes had at the last look.
+    /// Ids of the orders whose challenge responses all nodes had at the last poll.
     answered: BTreeSet<String>,
     quiet_until: Instant,
 }
 
-/// The facts on which one pass decides.
+/// The inputs of one pass.
 struct View {
     state: Arc<ClusterState>,
     stock: Stock,
@@ -259,7 +259,7 @@ impl Work {
     async fn advance(&mut self, view: &View, server: &Server, order: &Order) -> Result<Duration, WorkError> {
         let is_late = view.now - order.progress.tried_at > PATIENCE;
         let url = &order.progress.url;
-        // Tries alternate between ports 80 and 443, because either may be closed on the way to the swarm.
+        // Attempts alternate between ports 80 and 443, because a firewall may block either.
         let by_tls = order.progress.failures % 2 == 1;
         let stand = self.acme(view, server).await?.look(url, by_tls).await;
         let stand = match stand {
@@ -297,7 +297,7 @@ impl Work {
         Ok(Duration::ZERO)
     }
 
-    /// Stores the certificate. The next plan finds its order done.
+    /// Downloads and stores the certificate. The next plan then removes the order.
     async fn fetch(&mut self, view: &View, server: &Server, order: &Order) -> Result<(), WorkError> {
         let chain = self.acme(view, server).await?.fetch(&order.progress.url).await?;
         let (pem, certificate) = join(&chain, &key(order))?;
@@ -336,7 +336,7 @@ impl Work {
         Ok(asked.map(drop)?)
     }
 
-    /// The account with this server, made if there is none.
+    /// Returns the account with this server, and creates it if there is none.
     async fn acme(&mut self, view: &View, server: &Server) -> Result<&mut Acme, WorkError> {
         let acme = match self.acme.take().filter(|acme| acme.server() == server) {
             Some(acme) => acme,

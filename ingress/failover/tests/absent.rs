@@ -65,7 +65,7 @@ fn probes_for_dead_nodes_leave_room_for_the_living() {
         self_index: 1,
     };
     let _probe = start(config, watched, Box::new(Deaf)).unwrap();
-    // A probe and a knock in each of 30 rounds. ARP gives up after as many rounds.
+    // Each of 30 rounds sends a probe and an echo. ARP gives up after as many rounds.
     for _ in 0..60 {
         living.recv(&mut [0; 2048]).unwrap();
     }

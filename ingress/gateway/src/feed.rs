@@ -9,53 +9,53 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub type Labels = BTreeMap<String, String>;
-/// The meaning of each host name, by the name in lower case. Names that are absent are left to DNS.
+/// Maps each lowercase host name to what it resolves to. Names that are not listed are resolved through DNS.
 pub type Hosts = BTreeMap<String, Host>;
 
-/// Everything that a gateway needs to know.
+/// The complete configuration of a gateway.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Feed {
-    /// Labels of the gateway's own service: settings (`skep.gateway.*`), and middlewares that routers of all services may name.
+    /// The labels of the gateway's own service. They hold settings (`skep.gateway.*`) and middlewares that any service's routers may use.
     pub settings: Labels,
-    /// What the host names in `settings` mean.
+    /// The resolved host names that appear in `settings`.
     pub hosts: Hosts,
     pub services: Vec<Exposed>,
     pub certificates: Vec<Certificate>,
     pub challenges: Vec<Challenge>,
 }
 
-/// A service whose labels ask for a route.
+/// A service whose labels define a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exposed {
     pub id: String,
     pub name: String,
-    /// Empty: the service is in no stack.
+    /// The name of the service's stack. Empty if the service belongs to no stack.
     pub stack: String,
     pub labels: Labels,
-    /// What the host names in `labels` mean on this service's networks.
+    /// The host names that appear in `labels`, resolved on this service's networks.
     pub hosts: Hosts,
-    /// The middlewares in `labels` that must not resolve to another stack, as written but in lower case.
+    /// The middleware names in `labels` that must not resolve to another stack. They are lowercased, but otherwise as written.
     pub bound_middlewares: Vec<String>,
-    /// The same for load balancers.
+    /// The load balancer names in `labels` that must not resolve to another stack.
     pub bound_load_balancers: Vec<String>,
-    /// Tasks that take new requests.
+    /// The tasks that accept new requests.
     pub tasks: Vec<Backend>,
-    /// Virtual IP of the service on the network that the gateway shares with it.
+    /// The service's virtual IP on the network that it shares with the gateway.
     pub vip: Option<IpAddr>,
-    /// Why the gateway cannot reach the service, for users. Empty if the service is reachable.
+    /// A user-facing reason why the gateway cannot reach the service. Empty if the service is reachable.
     pub obstacle: String,
 }
 
-/// What a host name in a label stands for. The gateway must not ask its own resolver, which sees the networks of all stacks at once.
+/// The resolution of a host name in a label. The gateway must not use its own resolver, which sees the networks of all stacks at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Host {
-    /// The names of the services or containers that are meant.
+    /// The names of the services or containers that the host name refers to.
     pub meant: String,
     pub addresses: Vec<IpAddr>,
-    /// Why the name cannot be used, for users. Empty if the name can be used.
+    /// A user-facing reason why the name cannot be used. Empty if the name is usable.
     pub obstacle: String,
 }
 
@@ -83,13 +83,13 @@ impl std::fmt::Debug for Certificate {
     }
 }
 
-/// The proof that the swarm holds a domain, for an ACME server that asks for it (RFC 8555, 8.3; RFC 8737).
+/// An ACME challenge response, which proves that the swarm controls a domain (RFC 8555, 8.3; RFC 8737).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     pub domain: String,
     /// The token in the path `/.well-known/acme-challenge/TOKEN`.
     pub token: String,
-    /// The key authorization. It is the answer to http-01, and the certificate for tls-alpn-01 carries its SHA-256.
+    /// The key authorization. It is the response to http-01, and the certificate for tls-alpn-01 carries its SHA-256.
     pub authorization: String,
 }
 
@@ -100,26 +100,26 @@ pub const BOUNDS: [u64; 13] = [
     10_000_000,
 ];
 
-/// What a gateway says to its agent: a line of JSON.
+/// A message from a gateway to its agent, sent as one line of JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Word {
-    /// The gateway has applied the last [`Feed`].
+    /// Whether this message confirms that the gateway has applied the last [`Feed`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applied: bool,
-    /// The parts of the last feed that the gateway cannot use, for users.
+    /// User-facing descriptions of the parts of the last feed that the gateway cannot use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// The requests since the last report. A router can appear several times.
+    /// The request counters since the last report. A router can appear several times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub counted: Vec<Counted>,
 }
 
-/// Requests of one router.
+/// The request counters of one router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counted {
-    /// The router's name. `router` and `service` are empty for requests that no router takes.
+    /// The router's name. `router` and `service` are empty for requests that match no router.
     pub router: String,
     /// The name of the swarm's service.
     pub service: String,
@@ -129,16 +129,15 @@ pub struct Counted {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// The number of answers, by the first digit of the status (1 to 5).
+    /// The number of responses, by the first digit of the status (1 to 5).
     pub answers: [u64; 5],
-    /// A histogram of the time until the end of the answer, with the buckets of [`BOUNDS`] and a last bucket for the rest. Upgraded
-    /// connections (WebSocket) are not counted.
+    /// A histogram of the time until the response ends. It has the buckets of [`BOUNDS`] and an overflow bucket. Upgraded connections (WebSocket) are not counted.
     pub durations: [u64; BOUNDS.len() + 1],
-    /// All durations together.
+    /// The sum of all durations.
     pub microseconds: u64,
-    /// Bytes of the requests' bodies.
+    /// The total size of the request bodies, in bytes.
     pub received: u64,
-    /// Bytes of the answers' bodies.
+    /// The total size of the response bodies, in bytes.
     pub sent: u64,
 }
 

@@ -72,7 +72,7 @@ fn check_addresses(state: &ClusterState) {
     }
 }
 
-/// A node can read its items, and is told only of its own tasks.
+/// Checks that a node can decode its assignments, and receives only its own tasks.
 fn check_items(state: &ClusterState, node_id: &str) {
     let items = assign(state, node_id, &BTreeSet::new());
     assert!(items.tasks.keys().all(|id| state.tasks[id].node_id == node_id));

@@ -1,5 +1,4 @@
-//! A small swarm in memory for the fuzzers. Each change takes the way that it takes on a manager: it is checked, encoded, decoded and
-//! applied. Then the planners run, and the nodes do what they are told.
+//! A small in-memory swarm for the fuzzers. As on a manager, each change is checked, encoded, decoded and applied. Then the planners run, and the nodes follow their assignments.
 
 pub mod invariants;
 
@@ -89,8 +88,7 @@ impl World {
         applied
     }
 
-    /// Takes the swarm through its later life, so that a stored value shows its harm: tasks fail, time passes, networks are created,
-    /// and a node dies.
+    /// Simulates later events, so that a harmful stored value shows its effect: tasks fail, time passes, networks are created, and a node dies.
     pub fn age(&mut self) {
         self.settle();
         invariants::check(&self.state, self.now);
@@ -173,7 +171,7 @@ impl World {
         }
     }
 
-    /// What the node is told.
+    /// Returns the node's assignments.
     pub fn items(&self, node_id: &str) -> Items {
         assign(&self.state, node_id, &BTreeSet::new())
     }

@@ -20,14 +20,14 @@ use crate::nodes::ASKED_AT;
 pub const ENGINE: &str = "engine.sock";
 pub const SERVICES_OF_STACK: usize = 3;
 pub const REPLICAS: usize = 10;
-/// So many stacks publish a port through the routing mesh. Every node is told all tasks behind these ports.
+/// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these ports.
 const PUBLISHED: usize = 10;
 
 #[derive(Clone)]
 pub struct Api(pub PathBuf);
 
 impl Api {
-    /// Returns the whole body. An answer that is no success is an error.
+    /// Returns the whole body. A response with an error status is an error.
     pub async fn call(&self, method: &str, path: &str, body: &Value) -> Result<Bytes> {
         let request = Request::builder().method(method).uri(format!("/v1.47{path}"));
         let request = request

@@ -1,5 +1,4 @@
-//! Starts a copy of this program in another role, on chosen cores. The parent asks and the child answers, with one line of JSON each.
-//! A child ends when its standard input closes, so no child outlives its parent.
+//! Starts a copy of this program in another role, on chosen cores. The parent sends requests and the child responds, with one line of JSON each. A child exits when its standard input closes, so no child outlives its parent.
 
 use std::process::Stdio;
 

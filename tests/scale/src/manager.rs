@@ -26,7 +26,7 @@ pub const ROLE: &str = "manager";
 pub const SOCKET: &str = "api.sock";
 const LOOPBACK: &str = "127.0.0.1";
 
-/// The first question, which is answered with an [`Invitation`]. Without an invitation, the manager makes a new swarm.
+/// The first request, whose response is an [`Invitation`]. Without an invitation, the manager creates a new swarm.
 #[derive(Serialize, Deserialize)]
 pub struct Start {
     pub folder: PathBuf,
@@ -41,9 +41,9 @@ pub struct Invitation {
 
 #[derive(Serialize, Deserialize)]
 pub enum Question {
-    /// Adds so many workers to the swarm. The answer is a list of [`Papers`].
+    /// Adds this many workers to the swarm. The response is a list of [`Papers`].
     Enroll(u32),
-    /// The answer is a [`Census`].
+    /// The response is a [`Census`].
     Count,
 }
 

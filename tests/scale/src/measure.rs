@@ -15,7 +15,7 @@ use crate::usage::{fsync_ms, spread};
 
 /// How many stacks are deployed at a time.
 const DEPLOYERS: usize = 32;
-/// How many updates may wait for their answers.
+/// The max number of updates in flight.
 const UPDATERS: usize = 256;
 /// The pause between two requests for a list.
 const BETWEEN_LISTS: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Valu
     Ok(())
 }
 
-/// Updates the services in turn, at a steady rate. Returns the milliseconds from the time at which each update was due to its answer.
+/// Updates the services in turn, at a steady rate. Returns the milliseconds from each update's scheduled time to its response.
 async fn update(api: &Api, services: &[String], load: &Load) -> Result<Vec<f64>> {
     let count = (load.updates_per_s * load.updates_s) as usize;
     let ticks = interval(Duration::from_secs(1) / load.updates_per_s);
@@ -112,7 +112,7 @@ async fn list(api: &Api, services: &mut Vec<f64>, nodes: &mut Vec<f64>) -> Resul
     }
 }
 
-/// Kills the leader. The phase ends when every node has got its items from the new leader.
+/// Kills the leader. The phase ends when every node has received its assignments from the new leader.
 async fn kill_leader(swarm: &mut Swarm, nodes: u32) -> Result<Value> {
     let leader = swarm.leader().await?;
     let mut dead = swarm.managers.remove(leader);

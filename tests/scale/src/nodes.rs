@@ -1,5 +1,4 @@
-//! A process with many light nodes. Each node has its own certificate and its own connection, and uses the agent's session client.
-//! A node decodes all its items, acknowledges them, and reports each task in the wanted state at once. A node keeps no items.
+//! A process with many light nodes. Each node has its own certificate and its own connection, and uses the agent's session client. A node decodes all its assignments, acknowledges them, and reports each task in its desired state at once. It stores no assignments.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -23,7 +22,7 @@ pub const ASKED_AT: &str = "asked-at";
 /// The pause between the starts of two nodes.
 const STAGGER: Duration = Duration::from_millis(4);
 
-/// What a node has after its join.
+/// The credentials that a node has after its join.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Papers {
     pub number: u32,
@@ -32,17 +31,17 @@ pub struct Papers {
     pub root_pem: String,
 }
 
-/// The first question. Each later question is `null`. Each answer is a [`Tally`].
+/// The first request. Each later request is `null`. Each response is a [`Tally`].
 #[derive(Serialize, Deserialize)]
 pub struct Start {
     pub managers: Vec<String>,
     pub nodes: Vec<Papers>,
 }
 
-/// What the nodes have received since the last answer.
+/// What the nodes have received since the last response.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Tally {
-    /// How many sessions have got their complete set of items.
+    /// The number of sessions that have received their complete assignments.
     pub complete_sets: u64,
     /// The encoded size of all assignments, without TLS and HTTP/2.
     pub bytes: u64,
@@ -81,7 +80,7 @@ pub async fn run() -> Result<()> {
     }
 }
 
-/// What the node with this number says of itself. Nothing is ever sent to its address, which is reserved for benchmarks (RFC 2544).
+/// Returns the status of the node with this number. Nothing is ever sent to its address, which is reserved for benchmarks (RFC 2544).
 pub fn greeting(number: u32) -> NodeStatus {
     let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)) + number).to_string();
     let description = NodeDescription {

@@ -72,7 +72,7 @@ impl Swarm {
         })
     }
 
-    /// Adds workers, and waits until each has its items.
+    /// Adds workers, and waits until each has its assignments.
     pub async fn add_nodes(&mut self, count: u32) -> Result<()> {
         let papers: Vec<Papers> = self.managers[0].process.ask(&Question::Enroll(count)).await?;
         for share in papers.chunks(NODES_OF_PROCESS) {

@@ -174,7 +174,7 @@ fn readable(files: &[i32]) -> Vec<i32> {
     found.map(|file| file.fd).collect()
 }
 
-/// The right of one thread to run: a real futex that is 1 from the gift until the thread has taken it.
+/// The right of one thread to run. It is a real futex, which is 1 from the handoff until the thread has taken its turn.
 #[derive(Clone, Default)]
 struct Turn(Arc<AtomicU32>);
 

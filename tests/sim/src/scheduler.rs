@@ -9,7 +9,7 @@ use crate::chance::Chance;
 pub type Thread = usize;
 pub type Process = usize;
 
-/// More steps at one instant are a loop that never waits.
+/// More steps than this at one instant indicate a busy loop.
 const BUSY: u64 = 200_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ struct Waiter {
 
 #[derive(Default)]
 struct Life {
-    /// How and since when.
+    /// How the process is paused, and since when.
     paused: Option<(Pause, Duration)>,
     is_dead: bool,
     /// How long the clock of the process has stood still.

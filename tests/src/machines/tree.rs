@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::{command, target_dir};
 
-/// Release, packages that the others do not have, and where it is not Debian: its mirror.
+/// Each entry has a release, the packages that only this release needs, and its mirror if it is not Debian.
 const RELEASES: [(&str, &str, Option<&str>); 3] = [
     ("bookworm", "", None),
     ("trixie", ",docker-cli", None),
@@ -21,7 +21,7 @@ const RELEASES: [(&str, &str, Option<&str>); 3] = [
 const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,curl,docker.io,iptables,nftables,util-linux,firewalld,openssh-server";
 const DEADLINE: Duration = Duration::from_secs(900);
 
-/// Path of the tree, made if there is none with these packages.
+/// Returns the path of the root file system. Builds it if none exists with these packages.
 pub fn make() -> Result<PathBuf> {
     let asked = std::env::var("SKEP_MACHINES").unwrap_or_else(|_| RELEASES[0].0.to_string());
     let release = RELEASES.iter().find(|(name, ..)| *name == asked);

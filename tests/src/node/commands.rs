@@ -9,12 +9,12 @@ use crate::client::Load;
 use crate::command::{self, Output};
 
 impl Node {
-    /// The stock docker CLI against this node's agent; whatever the exit code, it is a result.
+    /// Runs the stock docker CLI against this node's agent. A non-zero exit code is not an error.
     pub fn docker(&self, arguments: &[&str]) -> Result<Output> {
         command::run(&mut self.docker_command(arguments), COMMAND_DEADLINE)
     }
 
-    /// [`Self::docker`], standard output alone, an error if the command failed.
+    /// Like [`Self::docker`], but returns only the standard output, and fails if the command failed.
     pub fn docker_ok(&self, arguments: &[&str]) -> Result<String> {
         self.docker(arguments)?.ok()
     }
@@ -24,27 +24,27 @@ impl Node {
         docker_cli(&self.docker_host(), arguments)
     }
 
-    /// [`Self::docker_command`] past the agent, which may end meanwhile.
+    /// Like [`Self::docker_command`], but bypasses the agent, which may stop meanwhile.
     pub fn engine_command(&self, arguments: &[&str]) -> Command {
         docker_cli(&self.engine_host(), arguments)
     }
 
-    /// The docker CLI against the node's Engine, past the agent.
+    /// Runs the docker CLI directly against the node's Engine.
     pub fn engine(&self, arguments: &[&str]) -> Result<Output> {
         command::run(&mut docker_cli(&self.engine_host(), arguments), COMMAND_DEADLINE)
     }
 
-    /// The `skep` command on the node, with standard output alone; an error if it failed.
+    /// Runs `skep` on the node, and returns its standard output. Fails if the command failed.
     pub fn skep(&self, arguments: &[&str]) -> Result<String> {
         self.skep_output(arguments)?.ok()
     }
 
-    /// As [`Self::skep`]; whatever the exit code, it is a result.
+    /// Like [`Self::skep`], but a non-zero exit code is not an error.
     pub fn skep_output(&self, arguments: &[&str]) -> Result<Output> {
         command::run(&mut self.skep_command(arguments)?, COMMAND_DEADLINE)
     }
 
-    /// Starts the `skep` command on the node in the background; it ends when what is returned is dropped.
+    /// Starts `skep` on the node in the background. Dropping the result kills it.
     pub fn start_skep(&self, arguments: &[&str]) -> Result<Load> {
         Load::spawn(self.skep_command(arguments)?)
     }
@@ -57,19 +57,19 @@ impl Node {
         Ok(command)
     }
 
-    /// A program on the node itself.
+    /// Runs a program on the node itself.
     pub fn exec(&self, arguments: &[&str]) -> Result<Output> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         command::run(self.space()?.command(program).args(rest), COMMAND_DEADLINE)
     }
 
-    /// skep-testbox on the node itself.
+    /// Runs skep-testbox on the node itself.
     pub fn testbox(&self, arguments: &[&str]) -> Result<Output> {
         let program = self.settings.testbox.display().to_string();
         self.exec(&[&[program.as_str()], arguments].concat())
     }
 
-    /// Starts a program on the node in the background; it ends when what is returned is dropped.
+    /// Starts a program on the node in the background. Dropping the result kills it.
     pub fn start_program(&self, arguments: &[&str]) -> Result<Load> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         let mut command = self.space()?.command(program);
@@ -77,7 +77,7 @@ impl Node {
         Load::spawn(command)
     }
 
-    /// The same with skep-testbox.
+    /// Like [`Self::start_program`], for skep-testbox.
     pub fn start_testbox(&self, arguments: &[&str]) -> Result<Load> {
         let program = self.settings.testbox.display().to_string();
         self.start_program(&[&[program.as_str()], arguments].concat())

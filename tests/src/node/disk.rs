@@ -32,7 +32,7 @@ const FILL: &str = "fallocate -l 1G /run/disk/fill; LC_ALL=C dd if=/dev/zero of=
 impl Node {
     /// Ends the agent, dockerd and all containers, and drops all data that was not synced. [`Self::start`] boots the node again.
     pub fn cut_power(&self) -> Result<()> {
-        // The cable goes first, so that no other node hears of the disk's errors.
+        // The link goes down first, so that no other node learns of the disk's errors.
         self.cut()?;
         self.exec(&["sh", "-ec", SHUT_DOWN])?.ok()?;
         self.kill()?;

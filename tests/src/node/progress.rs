@@ -15,7 +15,7 @@ use crate::{http, wait};
 const PATIENCE: Duration = Duration::from_secs(60);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The answer of one member. Only the leader has `index` and `applied`.
+/// The response of one member. Only the leader has `index` and `applied`.
 #[derive(Debug, Deserialize)]
 struct Progress {
     node_id: String,

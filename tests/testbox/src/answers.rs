@@ -1,4 +1,4 @@
-//! `skep-testbox answers`: keeps sending UDP questions to an address, and prints the longest time without an answer.
+//! `skep-testbox answers`: keeps sending UDP requests to an address, and prints the longest time without a response.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -11,22 +11,21 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::arguments::Arguments;
 use crate::json::unix_ms;
 
-/// Flows that are asked in turn. A task that dies takes some of them with it, but not all: what is
-/// asked is whether the address answers.
+/// The number of flows, which are used in turn. A dying task breaks some of them but not all, so the result shows whether the address itself responds.
 const FLOWS: usize = 16;
 
-/// How long an answer may come after the last question.
+/// How long to wait for responses after the last request.
 const DRAIN: Duration = Duration::from_secs(1);
 
-/// What is shorter is the machine's breath.
+/// Shorter gaps are scheduling noise.
 const LEAST_GAP: Duration = Duration::from_millis(20);
 
-/// Times between two answers.
+/// The gaps between responses.
 #[derive(Default)]
 struct Gaps {
     longest: Duration,
     longest_began: u128,
-    /// All from [`LEAST_GAP`] on, as JSON: when it began (Unix time) and how long it was, in ms.
+    /// All gaps of at least [`LEAST_GAP`] as JSON: the start (Unix time) and the length, in ms.
     listed: Vec<String>,
 }
 
@@ -41,7 +40,7 @@ impl Gaps {
     }
 }
 
-/// Asks a test server by UDP each interval; prints the times between two answers.
+/// Sends a UDP request to a test server every interval, and prints the gaps between responses.
 pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
     let address: IpAddr = arguments
         .first()?
@@ -67,7 +66,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
         }
         let due = interval * asked;
         if now < length && now >= due {
-            // An error is what somebody said of an earlier question: no answer, and it counts as that.
+            // An error is an ICMP rejection of an earlier request. It does not count as a response.
             refused += u32::from(sockets[asked as usize % FLOWS].send(b"who are you?").is_err());
             asked += 1;
             continue;
@@ -97,7 +96,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
             }
         }
     }
-    // An address that answered no more would else show no gap at all. What was not asked is no silence.
+    // Otherwise, an address that stopped responding would show no gap at all. The time after the last request is no gap.
     let silence = length.saturating_sub(last.duration_since(begin));
     gaps.note(silence, unix_ms().saturating_sub(last.elapsed().as_millis()));
     println!(
@@ -109,13 +108,13 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Until an answer is there or `pause` is over.
+/// Waits until a response arrives or `pause` has passed.
 fn wait(sockets: &[UdpSocket], pause: Duration) -> Result<(), String> {
     let mut fds: Vec<PollFd<'_>> = sockets
         .iter()
         .map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN))
         .collect();
-    // Rounded up: a wait of nothing would turn the loop into a spin.
+    // Rounds up, because a zero timeout would make the loop spin.
     let ms = u16::try_from(pause.as_millis()).unwrap_or(u16::MAX).max(1);
     match poll(&mut fds, PollTimeout::from(ms)) {
         Ok(_) | Err(Errno::EINTR) => Ok(()),

@@ -39,7 +39,7 @@ pub const USAGE: &str = "usage: skep-testbox <command>
   cable --line PIPE --port NAME
                               sets a switch port down when the node behind it dies";
 
-/// What was given after the command; few enough options to look them up by hand.
+/// The arguments after the command. There are few enough options to look them up by hand.
 pub struct Arguments<'a>(pub &'a [String]);
 
 impl Arguments<'_> {

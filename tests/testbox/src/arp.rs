@@ -38,7 +38,7 @@ pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
     let mut next = begin;
     while begin.elapsed() < length {
         if Instant::now() >= next {
-            // The kernel asks because it has something to send; it gives up after a while.
+            // The kernel sends ARP requests only while it has something to send, and gives up after a while.
             for address in &addresses {
                 if let Err(error) = reason.send_to(b"hello", (*address, 9)) {
                     eprintln!("send to {address}: {error}");
@@ -73,7 +73,7 @@ pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
 struct Said {
     address: Ipv4Addr,
     mac: String,
-    /// Nobody asked: a gratuitous request, or a reply to all.
+    /// Whether this is a gratuitous request or a broadcast reply.
     announcement: bool,
 }
 

@@ -9,7 +9,7 @@ use crate::arguments::Arguments;
 use crate::json::{self, failure, unix_ms};
 use crate::resolve::parse_address;
 
-/// A connect that took longer was late: its first SYN was lost (TCP repeats it after 1 s).
+/// A connect that takes longer has lost its first SYN, which TCP retransmits after 1 s.
 const LATE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]

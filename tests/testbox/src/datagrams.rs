@@ -20,7 +20,7 @@ pub fn bind(port: u16) -> Result<UdpSocket, String> {
     Ok(socket)
 }
 
-/// Answers each datagram with what `who` says of its sender, until the process ends.
+/// Responds to each datagram with the text that `who` returns for its sender, until the process exits.
 pub fn answer(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
     loop {
         match receive(socket) {
@@ -58,7 +58,7 @@ pub fn answer_ipv6(port: u16, who: impl Fn(SocketAddr) -> String) -> std::io::Re
     }
 }
 
-/// The sender, and the address it asked, if the socket tells it; the text does not matter.
+/// Receives a datagram. Returns its sender and, if known, its destination address. The content is ignored.
 fn receive(socket: &UdpSocket) -> nix::Result<(Option<SockaddrIn>, Option<in_pktinfo>)> {
     let mut bytes = [0; 2048];
     let mut buffers = [IoSliceMut::new(&mut bytes)];
@@ -73,7 +73,7 @@ fn receive(socket: &UdpSocket) -> nix::Result<(Option<SockaddrIn>, Option<in_pkt
 }
 
 fn send(socket: &UdpSocket, text: &[u8], client: SockaddrIn, asked: Option<in_pktinfo>) -> nix::Result<()> {
-    // The route decides about the interface.
+    // The route chooses the interface.
     let from = asked.map(|asked| in_pktinfo {
         ipi_ifindex: 0,
         ..asked

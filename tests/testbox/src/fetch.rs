@@ -17,7 +17,7 @@ struct Target {
     path: String,
 }
 
-/// `http://host[:port]/path`, IPv6 addresses in brackets; a host that is no address is asked from the nameserver.
+/// Parses `http://host[:port]/path`, with IPv6 addresses in brackets. A host that is not an address is resolved by DNS.
 fn parse_url(url: &str) -> Result<Target, String> {
     let rest = url
         .strip_prefix("http://")
@@ -61,7 +61,7 @@ fn report(number: usize, started: Duration, took: Duration, result: Result<(u16,
     }
 }
 
-/// Requests that are sent one after the other end after so many failures.
+/// Sequential requests stop after this many failures.
 const FAILURES: usize = 3;
 
 /// Starts one request every interval, each on a thread of its own, so that a slow one delays none. SIGTERM ends that early.
@@ -81,7 +81,7 @@ where
         failed
     };
     if interval.is_zero() {
-        // One after the other, a server that is gone would take the whole time-out each time.
+        // With sequential requests, a dead server would cost the whole timeout each time.
         let mut failures = 0;
         for number in 0..count {
             failures += usize::from(one(number));
@@ -119,7 +119,7 @@ fn request(target: &Target, timeout: Duration) -> std::io::Result<(u16, String)>
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
     loop {
-        // A read timeout counts from each read; the deadline is the request's.
+        // A read timeout restarts with each read, but the deadline applies to the whole request.
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(ErrorKind::TimedOut.into());
@@ -143,7 +143,7 @@ fn request(target: &Target, timeout: Duration) -> std::io::Result<(u16, String)>
     Ok((status, body))
 }
 
-/// A data plane may lead a socket elsewhere, but the other side keeps the name that was dialed.
+/// Checks that the socket's peer address is the dialed one, even if the data plane has redirected the socket.
 fn is_called(found: SocketAddr, dialed: SocketAddr) -> std::io::Result<()> {
     if found == dialed {
         return Ok(());

@@ -15,16 +15,15 @@ use nix::sys::wait::wait;
 
 use crate::arguments::Arguments;
 
-/// Where the new /run and /sys are put together before they replace the old ones. The file system
-/// under it is this mount namespace's own.
+/// The new /run and /sys are assembled here before they replace the old ones. The file system here is private to this mount namespace.
 const STAGE: &str = "/mnt";
 
 /// Runs as process 1 of new mount, network, UTS and PID namespaces.
 pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
-    // Read while /proc is still the machine's: the number by which the outside knows this process.
+    // Reads this process's host PID while /proc is still the host's.
     let outside_pid = fs::read_link("/proc/self").map_err(|error| format!("/proc/self: {error}"))?;
     let name = arguments.value("--name").ok_or("init: --name is missing")?;
-    // Open until this process dies, and in no other process.
+    // The pipe stays open until this process dies, and no other process has it.
     let _cable = arguments.value("--cable").map(hold_cable).transpose()?;
     attach("proc", "/proc", "proc")?;
     if let Some(run) = arguments.value("--run") {
@@ -40,8 +39,7 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     write("/proc/sys/kernel/hostname", name)?;
     // dockerd sets the FORWARD policy to DROP only where it finds forwarding off, as on most machines.
     write("/proc/sys/net/ipv4/ip_forward", "0")?;
-    // A name server or port that nobody serves is refused every time, not once a second: programs that
-    // ask several times at once would wait for their time-out.
+    // Disables the rate limit of ICMP rejections. Otherwise, programs that send several requests to a closed port at once would wait for their timeout.
     write("/proc/sys/net/ipv4/icmp_ratelimit", "0")?;
     if arguments.value("--detached").is_none() {
         std::thread::spawn(die_with_the_harness);
@@ -50,14 +48,13 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     loop {
         match wait() {
             Ok(_) | Err(Errno::EINTR) => {}
-            // Nothing to wait for now; processes enter this namespace from outside and orphan others.
+            // No child exists now, but processes enter this namespace from outside and leave orphans.
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
     }
 }
 
-/// The named pipe by whose end the switch learns of this node's death. Opened for both directions, since
-/// the other side may not be there yet.
+/// Opens the named pipe whose closing tells the switch that this node has died. It is opened for reading and writing, because the reader may not exist yet.
 fn hold_cable(path: &str) -> Result<fs::File, String> {
     let both = fs::OpenOptions::new().read(true).write(true).open(path);
     both.map_err(|error| format!("{path}: {error}"))
@@ -98,7 +95,7 @@ fn make_directory(path: &Path) -> Result<(), String> {
     fs::create_dir_all(path).map_err(|error| format!("create {}: {error}", path.display()))
 }
 
-/// Puts what was built at the stage in its place; the stage itself is free again.
+/// Moves the staged mount to `path`, which frees the staging directory.
 fn replace(path: &str) -> Result<(), String> {
     bind(STAGE, path)?;
     umount2(STAGE, MntFlags::MNT_DETACH).map_err(|error| format!("unmount {STAGE}: {error}"))

@@ -24,7 +24,7 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
         length: Duration::from_millis(arguments.number("--ms", 1000)),
     };
     let kind = arguments.value("--kind").unwrap_or("requests");
-    // A name server is no target of ours: it does not tell what it used.
+    // A name server is not one of our targets, so it does not report its CPU time.
     let ours = kind != "questions";
     let before = if ours {
         target::ask(options.address)?.cpu
@@ -65,7 +65,7 @@ fn print(mut outcome: Outcome, cpu: Duration) {
     );
 }
 
-/// The time that so many of a thousand did not exceed, in microseconds; 0 of nothing.
+/// Returns the percentile `of_thousand`/1000 in microseconds, or 0 for an empty list.
 fn share(sorted: &[Duration], of_thousand: usize) -> f64 {
     let rank = (sorted.len() * of_thousand).div_ceil(1000).max(1);
     sorted.get(rank - 1).map_or(0.0, |time| time.as_secs_f64() * 1e6)

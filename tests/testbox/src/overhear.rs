@@ -10,7 +10,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, So
 
 use crate::arguments::Arguments;
 
-/// Frames that wait while this process does not run.
+/// The socket buffer for frames that arrive while this process is not scheduled.
 const BUFFER: usize = 64 << 20;
 
 /// Listens on all interfaces until SIGTERM, then prints how many frames there were, and how many of them held `--text`.

@@ -37,7 +37,7 @@ pub fn resolve(arguments: &Arguments<'_>) -> Result<(), String> {
     let begin = Instant::now();
     let mut last = None;
     while begin.elapsed() < Duration::from_secs(seconds) {
-        // A question that was not answered says nothing; "no such name" is not asked for here.
+        // A query without a response is ignored. NXDOMAIN is not expected here.
         let Ok(mut now) = lookup(name, kind, server, timeout) else {
             continue;
         };
@@ -75,7 +75,7 @@ fn nameserver() -> Result<IpAddr, String> {
         .ok_or_else(|| "no nameserver in /etc/resolv.conf".to_string())
 }
 
-/// The addresses of `name` of one kind; an answer code other than 0 is an error that names it.
+/// Resolves the records of one type for `name`. A response code other than 0 is an error that names the code.
 pub fn lookup(
     name: &str,
     kind: u8,
@@ -102,7 +102,7 @@ pub fn lookup(
     parse(&buffer[..length]).map_err(|reason| format!("{name}: {reason}"))
 }
 
-/// A question for addresses of this record type of `name`.
+/// Builds a query for the records of this type for `name`.
 pub fn query(name: &str, kind: u8, id: [u8; 2]) -> Result<Vec<u8>, String> {
     let mut message = vec![id[0], id[1], 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.trim_end_matches('.').split('.') {
@@ -162,7 +162,7 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
         let address: Ipv4Addr = pair[1].parse().map_err(|error| format!("{}: {error}", pair[1]))?;
         table.push((query(pair[0], A, [0, 0])?[12..].to_vec(), address));
     }
-    // Bound to one address, or an answer may leave with another one of the machine.
+    // Binds to one address. Otherwise a response could leave from another address of the machine.
     let address = arguments.value("--listen").unwrap_or("0.0.0.0");
     let socket = UdpSocket::bind((address, 53)).map_err(|error| format!("bind UDP {address}:53: {error}"))?;
     let mut buffer = [0; 4096];

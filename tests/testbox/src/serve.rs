@@ -1,5 +1,4 @@
-//! `skep-testbox serve`: the test server. It answers HTTP requests and sessions. Each answer contains the server's name, and the
-//! client's address as the server sees it. See `datagrams.rs` for UDP.
+//! `skep-testbox serve`: the test server for HTTP requests and sessions. Each response contains the server's name, and the client's address as the server sees it. See `datagrams.rs` for UDP.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -12,8 +11,7 @@ use crate::{datagrams, json, websocket};
 /// `GET /` answers once, `GET /stream` sends a line every 50 ms until the client goes away,
 /// `GET /sleep/<ms>` answers after a pause, `GET .../request` with the request itself. A WebSocket gets its messages back.
 ///
-/// A connection whose first line is `ECHO`, `IDLE` or `STREAM <bytes/s>` is a session: it is told who
-/// serves it, then gets its lines back, gets an answer to each line, or is sent numbered lines for ever.
+/// A connection whose first line is `ECHO`, `IDLE` or `STREAM <bytes/s>` is a session. It first gets the server's name. Then its lines are echoed, or each line gets a response, or it gets numbered lines forever.
 pub fn serve(address: &str, port: u16) -> Result<(), String> {
     let listener =
         TcpListener::bind((address, port)).map_err(|error| format!("listen on TCP {port}: {error}"))?;
@@ -47,8 +45,7 @@ pub fn answer_all(listener: TcpListener, socket: UdpSocket) {
     }
 }
 
-/// As process 1 of a container it would not get SIGTERM without a handler, and every stop would last
-/// the whole grace period.
+/// Exits on SIGTERM. As PID 1 of a container, the process would ignore the signal without a handler, and every stop would take the whole grace period.
 pub fn stop_when_told() -> Result<(), String> {
     let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGTERM]);
     let mut signals = signals.map_err(|error| format!("SIGTERM: {error}"))?;
@@ -82,7 +79,7 @@ fn answer(mut connection: TcpStream) -> std::io::Result<()> {
     let mut reader = BufReader::new(connection.try_clone()?);
     let mut request = String::new();
     if reader.read_line(&mut request)? == 0 {
-        // It only wanted to know whether it can connect.
+        // The client only checked whether it can connect.
         return Ok(());
     }
     let mut words = request.split_whitespace();
@@ -121,14 +118,14 @@ fn answer(mut connection: TcpStream) -> std::io::Result<()> {
     )
 }
 
-/// Of a header, whose name is in lower case here.
+/// Returns the value of a header. `name` must be in lower case.
 fn value<'a>(headers: &'a str, name: &str) -> Option<&'a str> {
     let mut headers = headers.lines().filter_map(|line| line.split_once(':'));
     let found = headers.find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| value.trim())
 }
 
-/// Bytes in a second, where a client names no number.
+/// The bytes per second if a client gives no rate.
 const DEFAULT_RATE: usize = 100_000;
 
 fn answer_lines(
@@ -144,7 +141,7 @@ fn answer_lines(
     Ok(())
 }
 
-/// A hundred lines a second, as long as it takes to send `rate` bytes by them.
+/// Sends a hundred lines per second, sized to add up to `rate` bytes.
 fn numbered_lines(mut connection: TcpStream, rate: usize) -> std::io::Result<()> {
     let padding = "x".repeat((rate / 100).saturating_sub(16));
     for number in 0u64.. {

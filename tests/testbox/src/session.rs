@@ -36,7 +36,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
         "{{\"event\":\"open\",\"opened\":{},\"failed\":{failed}}}",
         flows.len() - failed
     );
-    // What came while the last ones were opened is no gap.
+    // The time spent on opening the other sessions is no gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
     keep(&mut flows, &options, |_| {
         begin.elapsed() >= length || stop.load(Ordering::Relaxed)
@@ -47,7 +47,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// So many sessions that cannot be opened are enough: each may take the whole grace.
+/// Opening stops after this many failures, because each may take the whole timeout.
 const FAILURES: usize = 5;
 
 fn options(arguments: &Arguments<'_>) -> Result<Options, String> {
@@ -88,13 +88,13 @@ fn keep(flows: &mut [Flow], options: &Options, should_end: impl Fn(&[Flow]) -> b
     }
 }
 
-/// Which of them can be read, at once or within `pause`.
+/// Returns which flows are readable, at once or within `pause`.
 fn ready(flows: &[&Flow], pause: Duration) -> Result<Vec<bool>, String> {
     let mut fds: Vec<PollFd<'_>> = flows
         .iter()
         .filter_map(|flow| Some(PollFd::new(flow.fd()?, PollFlags::POLLIN)))
         .collect();
-    // Rounded up: a wait of nothing would turn the loop into a spin.
+    // Rounds up, because a zero timeout would make the loop spin.
     let ms = u16::try_from(pause.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
     match poll(&mut fds, PollTimeout::from(ms)) {
         Ok(_) | Err(Errno::EINTR) => Ok(fds.iter().map(|fd| fd.any().unwrap_or(false)).collect()),
@@ -191,7 +191,7 @@ mod tests {
         let server = std::thread::spawn(move || {
             let (mut connection, _) = listener.accept().unwrap();
             std::io::Write::write_all(&mut connection, b"{\"hostname\":\"x\"}\n").unwrap();
-            // Closed with something unread: the kernel sends a reset.
+            // Closing with unread data makes the kernel send a reset.
             connection.peek(&mut [0]).unwrap();
             std::thread::sleep(Duration::from_millis(100));
         });

@@ -13,9 +13,9 @@ use crate::arguments::Arguments;
 use crate::json;
 use crate::resolve::parse_address;
 
-/// Between an answer and the next message.
+/// The delay between a response and the next message.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long an answer may take: a packet that is lost when an address moves comes again within a second.
+/// The timeout for a response. A packet that is lost when an address moves is retransmitted within a second.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Opens `--count` sessions, says how many are open, keeps them for `--seconds` and prints a line for each.
@@ -30,7 +30,7 @@ pub fn websocket(arguments: &Arguments<'_>) -> Result<(), String> {
     let end = Instant::now() + length;
     let threads = sessions.into_iter();
     let threads = threads.map(|session| std::thread::spawn(move || keep(session, end)));
-    // All of them, before the first is waited for.
+    // All threads are started before the first one is joined.
     for thread in threads.collect::<Vec<_>>() {
         let (messages, error) = thread.join().map_err(|_| "a session panicked".to_string())?;
         let error = error.map_or_else(String::new, |error| error.to_string());
@@ -51,7 +51,7 @@ fn open(target: SocketAddr, host: &str) -> Result<WebSocket<TcpStream>, String> 
         .map_err(|error| failed(&error))
 }
 
-/// Messages that came back, and why no more did.
+/// Returns the number of echoed messages, and the error that ended the session.
 fn keep(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<Error>) {
     let mut messages = 0;
     while Instant::now() < end {
@@ -75,7 +75,7 @@ fn keep(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<Error>)
     (messages, None)
 }
 
-/// The server's answer to a request with this `Sec-WebSocket-Key`, then its messages until the client goes.
+/// Completes the handshake for this `Sec-WebSocket-Key`, and then echoes messages until the client disconnects.
 pub fn echo(mut connection: TcpStream, key: &str) -> std::io::Result<()> {
     let accept = derive_accept_key(key.as_bytes());
     std::io::Write::write_all(

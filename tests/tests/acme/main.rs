@@ -78,7 +78,7 @@ async fn services_get_the_certificates_that_their_routers_want() {
     assert_eq!(stage.orders(), 3);
 }
 
-/// The gateway hears of the answer late, and the leader dies meanwhile.
+/// The gateway receives the challenge response late, and the leader dies meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_goes_on_with_the_same_order() {
     let mut stage = Stage::start(2).await;
@@ -94,13 +94,13 @@ async fn the_next_leader_goes_on_with_the_same_order() {
                 .any(|config| config.spec.labels.contains_key(ACME))
         })
         .await;
-    // Long enough for a leader that does not wait for gateways.
+    // This is long enough for a leader that does not wait for gateways.
     tokio::time::sleep(Duration::from_secs(4)).await;
     stage.change_leader();
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!stage.log().contains("Attempting to validate"), "{}", stage.log());
     stage.hold(false);
-    // The leader dies again after the server has looked for the proof, and after it has issued the certificate.
+    // The leader dies again after the server has validated the challenge, and again after it has issued the certificate.
     for line in ["Attempting to validate", "Issued certificate"] {
         let logged = async {
             while !stage.log().contains(line) {

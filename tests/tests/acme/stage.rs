@@ -43,7 +43,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// `number`: another one for each test.
+    /// `number` must be different for each test.
     pub async fn start(number: u8) -> Stage {
         let address = Ipv4Addr::new(127, 0, 51, number);
         let place = Place {
@@ -153,12 +153,12 @@ impl Stage {
         self.service(name, "web", &labels).await;
     }
 
-    /// Whether the node keeps to itself that it has heard of changes.
+    /// Sets whether the node withholds its acknowledgements of changes.
     pub fn hold(&self, hold: bool) {
         self.held.send_replace(hold);
     }
 
-    /// What one leader remembers, the next one does not know.
+    /// Replaces the leader. The new leader has none of the old one's in-memory state.
     pub fn change_leader(&mut self) {
         self.leader.abort();
         self.leader = tokio::spawn(run(
@@ -199,7 +199,7 @@ impl Stage {
         }
     }
 
-    /// What the gateway was told, once there are so many, by name.
+    /// Waits until the gateway has `count` certificates, and returns their names.
     pub async fn certificates(&self, count: usize) -> Vec<String> {
         let mut told = self.told.clone();
         let has_all = |desired: &Desired| desired.items.certificates.len() == count;
@@ -254,7 +254,7 @@ fn params(listen: SocketAddr) -> InitParams {
     }
 }
 
-/// Says of the node's new tasks that they run.
+/// Reports the node's new tasks as running.
 fn running(desired: &Desired) -> Vec<TaskReport> {
     let state = TaskState::Running as i32;
     let new = desired
@@ -272,7 +272,7 @@ fn running(desired: &Desired) -> Vec<TaskReport> {
     new.map(report).collect()
 }
 
-/// The node: takes what it is told, and says so unless it is held.
+/// The simulated node. It receives assignments, and acknowledges them unless it is held.
 async fn node(
     credentials: Credentials,
     listen: SocketAddr,

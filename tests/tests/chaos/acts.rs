@@ -38,7 +38,7 @@ fn sh(node: &Node, script: &str) -> Result<()> {
     node.exec(&["sh", "-ec", script])?.ok().map(drop)
 }
 
-/// Makes the link of one node slow and lossy, and mends all other links.
+/// Makes the link of one node slow and lossy, and restores all other links.
 fn spoil_a_link(world: &mut World) -> Result<()> {
     let spoiled = world.below(world.roles.len());
     let (mbit, loss) = ([8, 20, 100][world.below(3)], world.below(3));

@@ -117,7 +117,7 @@ fn shows_it(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// `skep status`, `doctor`, `explain` and the live page have the words and the remedy of the alert. The metrics have its name.
+/// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have its name.
 fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
     let taken = webhook.taken();
     let alerts = taken.iter().filter_map(|message| message["alerts"].as_array());
@@ -138,7 +138,7 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
         word("severity")?
     );
     let curl = |options: &[&str]| -> Result<String> {
-        // The stream of the live page never ends, so the exit code says nothing.
+        // The dashboard's stream never ends, so the exit code means nothing.
         let curl = [
             "curl",
             "--silent",

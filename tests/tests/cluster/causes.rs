@@ -27,18 +27,18 @@ pub const TESTS: &[Test<Cluster>] = &[
     ("each_alert_has_its_cause", each_alert_has_its_cause),
 ];
 
-/// Of the disk that is filled. The program of the gateway is on it, too.
+/// The size of the disk that is filled. The gateway's program is on it, too.
 const MEGABYTES: usize = 512;
 const ADDRESS: &str = "192.168.50.100";
 
 fn alerts_are_silent_while_all_is_well(_: &Cluster) -> Result<()> {
-    let cases = workspace().join("tests/tests/cluster/causes/quiet.yml");
+    let cases = workspace().join("tests/tests/cluster/alert_rules/quiet.yml");
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["test", "rules"]).arg(cases);
     command::run(&mut promtool, PATIENCE)?.ok().map(drop)
 }
 
-/// Who plays which part. Commands go to the first node.
+/// The role of each node. Commands go to the first node.
 #[derive(Clone, Copy)]
 struct Parts<'a> {
     first: &'a Node,
@@ -86,7 +86,7 @@ fn each_alert_has_its_cause(cluster: &Cluster) -> Result<()> {
     made::clean(cluster, first)
 }
 
-/// All at once, since each alert waits for some time.
+/// Injects all faults at once, because each alert takes some time to fire.
 fn with_a_leader(cluster: &Cluster, parts: Parts, watch: &Watch) -> Result<()> {
     let Parts { first, full, cut } = parts;
     made::move_address(parts)?;

@@ -20,7 +20,7 @@ pub const TESTS: &[Test<Cluster>] = &[
     ("the_doctor_finds_what_is_broken", the_doctor_finds_what_is_broken),
 ];
 
-/// A fault's name in the doctor's answer, how it is made, and how it is mended.
+/// Each entry has a fault's name in the doctor's output, the script that causes it, and the script that fixes it.
 const FAULTS: &[(&str, &str, &str)] = &[
     ("bpffs", "umount /sys/fs/bpf", "mount -t bpf bpf /sys/fs/bpf"),
     (
@@ -38,7 +38,7 @@ const FAULTS: &[(&str, &str, &str)] = &[
         "mount -t tmpfs -o ro tmpfs /var/lib/skep",
         "umount /var/lib/skep",
     ),
-    // The table's size is the whole machine's, so the kernel's answer is covered by another one.
+    // The table's size is global to the machine, so a fake value is mounted over the kernel's.
     (
         "conntrack",
         "cd /proc/sys/net/netfilter; cat nf_conntrack_max >/run/count; mount --bind /run/count nf_conntrack_count",
@@ -84,7 +84,7 @@ const FAULTS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Stands for the program that sets the clock: test nodes have the machine's.
+/// Fakes a time daemon, because test nodes use the machine's clock.
 const CLOCK: &str = "cp -f $(command -v sleep) /run/chronyd
                      setsid /run/chronyd 600 >/dev/null 2>&1 & echo $! >/run/clock.pid";
 
@@ -94,7 +94,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
         .with_context(|| script.to_string())
 }
 
-/// Names of what `skep doctor` finds. Its exit code must fit.
+/// Returns the names of the findings of `skep doctor`, and checks that the exit code matches them.
 fn names(output: &Output) -> Result<Vec<String>> {
     let answer: Value = serde_json::from_str(&output.stdout).with_context(|| output.to_string())?;
     let findings = answer["findings"].as_array().context("no findings")?;
@@ -141,7 +141,7 @@ fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The kernel would answer one node through an interface that leads nowhere.
+/// The kernel would route replies to one node through an interface that leads nowhere.
 fn packets_that_rp_filter_drops_are_found(cluster: &Cluster) -> Result<()> {
     let (node, other) = (cluster.node(1), cluster.node(2).address());
     let strict = "/proc/sys/net/ipv4/conf/eth0/rp_filter";
@@ -197,7 +197,7 @@ fn commands_and_capabilities(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// As nft 1.1.7 did with a name that had become a word of its language.
+/// An `nft` that rejects the rules, as version 1.1.7 did with a name that had become a keyword.
 const OTHER_NFT: &str = r#"cp $(command -v nft) /run/nft.real
 cat >/run/nft <<'END'
 #!/bin/sh
@@ -221,7 +221,7 @@ fn rules_that_nft_refuses(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Whoever looks for the reason finds it, by whatever command.
+/// Every command that a user might run must show the reason.
 fn a_network_that_does_not_come_up(node: &Node) -> Result<()> {
     sh(node, "umount /sys/fs/bpf")?;
     node.docker_ok(&["swarm", "init", "--advertise-addr", &node.address().to_string()])?;

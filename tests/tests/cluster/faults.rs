@@ -74,7 +74,7 @@ fn a_killed_container_is_replaced(cluster: &Cluster) -> Result<()> {
 /// Core dumps in the agent's directory, which is the node's root. They are removed.
 const CORES: &str = "find / -maxdepth 1 -name 'core*' -type f -size +0 -print -delete";
 
-/// Lifts the limit that may keep the agent from leaving a core dump, and sees that others do leave one there.
+/// Lifts the agent's core dump limit, and checks that other programs do leave a core dump there.
 fn may_dump(node: &Node) -> Result<()> {
     let pid = node.agent()?.pid.to_string();
     let lifted = command::run(
@@ -89,7 +89,7 @@ fn may_dump(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// As after an upgrade, and as after a crash: no container is touched, and packets go on meanwhile.
+/// After an upgrade or a crash, no container is touched, and packets keep flowing meanwhile.
 fn an_agent_that_restarts_adopts_its_containers(cluster: &Cluster) -> Result<()> {
     let before = ids(cluster)?;
     let node = cluster.node(2);
@@ -136,7 +136,7 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
     let is_said = swarm::wait_for_finding(victim, "session", PATIENCE);
     let is_advised = until("a remedy for its own network", PATIENCE, || {
         let status = victim.skep(&["status", "--all"])?;
-        ensure!(status.contains("mend the network of this node first"), "{status}");
+        ensure!(status.contains("fix the network of this node first"), "{status}");
         Ok(Some(()))
     });
     victim.heal()?;

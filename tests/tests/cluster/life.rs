@@ -34,7 +34,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     runs_on_an_overlay(node, "first")?;
     plugins::on_a_manager(node)?;
     boot::docker_starts_before_the_network(node)?;
-    // It does not end at the signal that it gets.
+    // This task ignores its stop signal.
     let stubborn = [
         "service",
         "create",
@@ -55,7 +55,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     a_dead_agent_holds_nobody_up(node)?;
     a_mount_that_hangs_holds_no_other_task_up(&cluster)?;
     let (old, new) = (node.address(), Ipv4Addr::new(192, 168, 50, 34));
-    // While its agent is off, and while it runs.
+    // The address changes once while the agent is down, and once while it runs.
     node.stop_agent(Signal::SIGTERM)?;
     let sockets = node.exec(&["ls", "/run/docker/plugins"])?.ok()?;
     ensure!(!sockets.contains("skep.sock"), "{sockets}");
@@ -65,7 +65,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     readdress(node, new, old)?;
     is_reached_at(&cluster, old)?;
     leaves_at_once(node)?;
-    // An init whose client goes away comes to its end, too, and nothing of the first swarm is in the way of the second.
+    // An init also completes if its client disconnects, and nothing of the first swarm blocks the second.
     interrupted(node, "/swarm/init", r#"{"ListenAddr":"0.0.0.0:2377"}"#)?;
     let error = node.docker(&["swarm", "init"])?.refused()?;
     ensure!(error.contains("already part of a swarm"), "{error}");
@@ -154,7 +154,7 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver)
     Ok(())
 }
 
-/// The Engine's own lists of drivers and volumes, that is: after a crash the socket is still there.
+/// A dead agent must not block the Engine's lists of drivers and volumes. After a crash, its socket still exists.
 fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
     let retries = plugin_retries(node)?;
@@ -194,7 +194,7 @@ fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     swarm::remove(cluster, &["stuck"])
 }
 
-/// As after a new lease of DHCP.
+/// Changes the node's address, as a new DHCP lease does.
 pub fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     let script = format!(
         "way=$(ip route show default) && ip address del {before}/24 dev eth0 && ip address add {after}/24 dev eth0 && \
@@ -204,7 +204,7 @@ pub fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// As a node, as a manager, and by its published port.
+/// Checks that the node is reachable as a node, as a manager, and through its published port.
 fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
     let node = cluster.node(1);
     let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";

@@ -260,7 +260,7 @@ fn an_overlapping_subnet_is_refused(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// A fourth node, which is no member.
+/// Uses a fourth node, which is not a member.
 fn joins_that_cannot_be_are_refused(cluster: &Cluster) -> Result<()> {
     let stranger = Cluster::builder("strange").build()?;
     let node = stranger.node(1);
@@ -310,7 +310,7 @@ fn what_is_not_built_yet_is_named_and_changes_nothing(cluster: &Cluster) -> Resu
     )
 }
 
-/// Started a second time beside the one that runs, in an environment where it cannot work.
+/// A second agent is started beside the running one, in an environment where it cannot work.
 fn the_agent_refuses_to_start_where_it_could_not_work(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let binary = skep_tests::cluster::agent_binary()?.display().to_string();
@@ -377,7 +377,7 @@ fn log_of(directory: &Path) -> String {
     std::fs::read_to_string(directory.join("log")).unwrap_or_default()
 }
 
-/// Fails if the agent gave up on a question to the Engine before it was ready.
+/// Fails if the agent gave up on a request to the Engine before it was ready.
 fn ready_without_an_answer(systemd: &UnixDatagram, engine: &UnixListener) -> Result<()> {
     let mut message = [0; 4096];
     loop {

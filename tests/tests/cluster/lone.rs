@@ -93,7 +93,7 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     ensure!(first.starts_with("SWMKEY-1-"), "{first}");
     let key = node.docker_ok(&["swarm", "unlock-key", "--rotate", "--quiet"])?;
     ensure!(key != first);
-    // The lock follows the spec within a moment: a start before it is open still, or opens by the first key.
+    // The lock is applied shortly after the spec changes. A start before that is still unlocked, or needs the first key.
     until("a locked manager", PATIENCE, || {
         node.restart_agent()?;
         ensure!(local_state(node)? == "locked");
@@ -164,7 +164,7 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
         ensure!(error.contains("Worker nodes can't be used"), "{error}");
         Ok(Some(()))
     })?;
-    // And a manager that leaves is seen to have left.
+    // A manager that leaves is shown as having left.
     one.docker_ok(&["node", "promote", two.name()])?;
     until("two managers", PATIENCE, || {
         let rows = swarm::nodes(two)?;
@@ -207,7 +207,7 @@ fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The swarm goes on without its first manager, which then takes back what it had stored.
+/// The swarm continues without its first manager, which then restores its retained store.
 fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
     let token = one.docker_ok(&["swarm", "join-token", "--quiet", "manager"])?;
     let address = format!("{}:2377", one.address());

@@ -1,6 +1,4 @@
-//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `points`
-//! (the first service). Four groups have their own clusters: `lone` with `recovery` (locked managers, a lost quorum), `life` (one
-//! node), `cloud` and `rescue` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
+//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `basics.rs` (the first service). Four groups have their own clusters: `autolock_quorum.rs` with `recovery.rs`, `node_lifecycle.rs` (one node), `cloud.rs`, and `migrate_rescue.rs` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod alerts;
 mod causes;
@@ -26,7 +24,7 @@ use std::time::Duration;
 use anyhow::Result;
 use skep_tests::{Cluster, suite};
 
-/// The longest anything may take that is not under test for its speed.
+/// The timeout for anything whose speed is not under test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
@@ -52,7 +50,7 @@ fn main() -> ExitCode {
     ]
     .concat();
     let shared = suite::run(build, &tests);
-    // `lone`, `identity` and `cloud` mostly wait.
+    // These groups mostly wait, so they run in parallel.
     let [lone, others, moves] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| {
             suite::all([

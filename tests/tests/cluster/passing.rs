@@ -1,5 +1,4 @@
-//! Tests how hosts pass published ports on during a move. The first node is a swarm of Skep. The other two are a real Docker swarm,
-//! and their agents run in the small mode. Docker's routing mesh needs IPVS, so a port in host mode stands in for it.
+//! Tests how hosts forward published ports during a migration. The first node is a Skep swarm. The other two are a real Docker swarm, and their agents run in forwarding-only mode. Docker's routing mesh needs IPVS, so a port in host mode stands in for it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -60,14 +59,14 @@ fn publish(port: u16, mode: &str) -> Vec<String> {
     ["tcp", "udp"].map(option).to_vec()
 }
 
-/// The harness would wait for the API, which the small mode does not serve.
+/// The harness would wait for the API, which an agent in forwarding-only mode does not serve.
 fn start_agent(node: &Node) -> Result<Load> {
     let (skep, log) = (agent_binary()?, node.log("agent"));
     let script = format!("exec {} agent >>{} 2>&1", skep.display(), log.display());
     node.start_program(&["sh", "-c", &script])
 }
 
-/// Gives an order as `skep migrate run` does, and returns the answer.
+/// Sends a request as `skep migrate run` does, and returns the response.
 fn order(node: &Node, order: &Value) -> Result<Value> {
     let said = sh(
         node,
@@ -240,7 +239,7 @@ impl Stage {
     fn the_port_moves(&self) -> Result<()> {
         let (client, pause) = (&self.cluster.client, Duration::from_millis(50));
         let mut sessions = Vec::new();
-        // While the two sides change over, the first node and the second pass the port on to each other.
+        // During the switch, the first and the second node forward the port to each other.
         for (number, kind) in [
             (1, SessionKind::Echo),
             (2, SessionKind::Echo),
@@ -320,7 +319,7 @@ impl Stage {
         node.filter_sources(false)
     }
 
-    /// Ends the passing with an agent, without one, and by a purge. The third node also shows that the small mode ends with Swarm mode.
+    /// Ends the forwarding with an agent, without one, and by a purge. The third node also shows that forwarding-only mode ends with Swarm mode.
     fn nothing_is_left(&mut self) -> Result<()> {
         drop(self.agents.pop());
         let three = self.cluster.node(3);

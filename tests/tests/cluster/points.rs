@@ -173,7 +173,7 @@ fn names_lead_to_the_vip_and_to_the_tasks(cluster: &Cluster) -> Result<()> {
         ensure!(each.len() == 6 && !each.contains(&vip), "{each:?}");
         let unknown = node.docker(&["exec", &task.name, "skep-testbox", "resolve", "no-such-service"])?;
         ensure!(!unknown.success(), "{unknown}");
-        // What images really use: libc's resolver by /etc/resolv.conf.
+        // Real images use libc's resolver, through /etc/resolv.conf.
         let wget = node.docker(&["exec", &task.name, "wget", "-qO-", "http://web/"])?;
         ensure!(wget.ok()?.contains("hostname"), "{wget}");
     }

@@ -26,12 +26,12 @@ pub const TESTS: &[Test<Cluster>] = &[
 
 const CLOSED: &str = "table inet closed { chain input { type filter hook input priority 0;
     udp dport 4789 drop; udp dport 7946 ip saddr 192.168.50.1 drop; }; }";
-/// As a network with a smaller MTU, whose routers tell TCP of it and nobody else.
+/// Simulates a network with a smaller MTU, whose routers report it only to TCP.
 const NARROW: &str = "table inet narrow { chain input { type filter hook input priority 0;
     udp dport 4789 meta length > 1400 drop; }; }";
 const ON_NODE3: &str = "--constraint=node.hostname==node3";
 
-/// What is undone at the end, however the test ends.
+/// Runs a cleanup script on drop, however the test ends.
 struct Undone<'a>(&'a Node, &'a str);
 
 impl Drop for Undone<'_> {
@@ -48,7 +48,7 @@ fn message(cluster: &Cluster, node: &Node) -> Result<String> {
         .docker_ok(&["node", "inspect", "--format", "{{.Status.Message}}", node.name()])
 }
 
-/// Waits until `docker node inspect` says all of this, and nothing if it is nothing.
+/// Waits until the node's message in `docker node inspect` contains all `parts`, or is empty if `parts` is empty.
 fn wait_for_message(cluster: &Cluster, node: &Node, parts: &[&str]) -> Result<()> {
     let what = format!("{}: {}", node.name(), parts.join(", and "));
     let (_, took) = until(&what, PATIENCE, || {
@@ -79,7 +79,7 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
     // The CLI prints them on its standard error.
     let warnings = closed.docker_ok(&["info", "--format", "{{json .Warnings}}"])?;
     ensure!(warnings.contains(probes), "{warnings}");
-    // Whoever is asked says it once, and blames no other node.
+    // Each node reports the fault once, and blames no other node.
     for node in &cluster.nodes {
         // A manager takes the status from its own state, which may be behind that of the first node.
         until("the fault in the status", PATIENCE, || {
@@ -100,7 +100,7 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
         tested.stdout.contains("run sudo skep doctor on node3"),
         "{tested}"
     );
-    // The next fault comes to light when the first one is mended.
+    // The next fault appears once the first one is fixed.
     closed.exec(&["nft", NARROW])?.ok()?;
     let narrow = Undone(closed, "nft delete table inet narrow");
     drop(rules);
@@ -116,7 +116,7 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
     Ok(())
 }
 
-/// New tasks that talk to other nodes wait or go elsewhere, others do not, and what runs goes on.
+/// New tasks that need other nodes wait or go elsewhere. Other new tasks and running tasks are not affected.
 fn is_avoided(cluster: &Cluster, before: &[swarm::TaskContainer]) -> Result<()> {
     let elsewhere = swarm::create(
         cluster,
@@ -180,7 +180,7 @@ fn a_subnet_that_a_host_uses_for_itself_is_named(cluster: &Cluster) -> Result<()
     Ok(())
 }
 
-/// What there is besides the swarm's own: services, networks and images.
+/// Lists the services, networks and images.
 fn inventory(cluster: &Cluster) -> Result<Vec<BTreeSet<String>>> {
     let mut found = vec![
         cluster.node(1).docker_ok(&["service", "ls", "--quiet"])?,

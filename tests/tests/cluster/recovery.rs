@@ -44,7 +44,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
 }
 
-/// The swarm knows the manager by `address`, and all `tasks` of the service answer there and have their secret.
+/// Checks that the swarm knows the manager by `address`, and that all `tasks` of the service respond there and have their secret.
 fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize) -> Result<()> {
     let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";
     until(&format!("the manager at {address}"), PATIENCE, || {
@@ -101,7 +101,7 @@ fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
     two.skep(&["swarm", "reconnect", &SPARE[0].to_string()])?;
     serves_at(cluster, one, SPARE[0], 2)?;
     serves_at(cluster, two, SPARE[1], 2)?;
-    // Where the name of a manager leads to its address, nobody has to help.
+    // If a manager's name resolves to its address, no manual step is needed.
     sh(two, &format!("echo {LAST} {} >>/etc/hosts", one.name()))?;
     move_all(cluster, SPARE, [LAST, usual[1]])?;
     serves_at(cluster, one, LAST, 2)?;
@@ -137,7 +137,7 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
         anyhow::Ok(all.into_iter().find(|task| task.node == two.number()))
     };
     let before = of_worker()?;
-    // The only manager leaves without a word to the worker, and keeps nothing: a new host.
+    // The only manager leaves without notifying the worker, and keeps nothing, like a new host.
     one.docker_ok(&["swarm", "leave", "--force"])?;
     readdress(one, LAST, SPARE[0])?;
     let said = one.skep(&restore)?;

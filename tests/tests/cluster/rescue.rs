@@ -31,8 +31,7 @@ fn has_seen(node: &Node, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes a Docker swarm whose database runs on the second node, copies the first node's folder, and ends the swarm. Returns what the
-/// swarm said of its nodes.
+/// Creates a Docker swarm whose database runs on the second node, copies the first node's swarm directory, and dissolves the swarm. Returns the swarm's list of nodes.
 fn old_swarm(cluster: &Cluster) -> Result<String> {
     let (one, two) = (cluster.node(1), cluster.node(2));
     for node in [one, two] {

@@ -33,15 +33,14 @@ pub const TESTS: &[Test<Cluster>] = &[
     ),
 ];
 
-/// A path that was closed for a moment shows as more: TCP waits 0.2 s, then 0.4, then 0.8. Whether a packet is lost is counted
-/// in the data plane's own tests; here the machine is busy with starting agents.
+/// Even a brief outage causes a longer gap, because TCP waits 0.2 s, then 0.4 s, then 0.8 s. The data plane's own tests count lost packets. Here the machine is busy starting agents.
 const LONGEST_GAP_MS: u64 = 1000;
 /// The kernel stops an interface for some milliseconds to give it its first clsact qdisc.
 const LONGEST_GAP_OF_QDISC_MS: u64 = 2000;
 /// Sessions go on for this long after the new agent has written its tables.
 const AFTERMATH: Duration = Duration::from_secs(2);
 
-/// From the client to all tasks through node 1, and from a container there to the VIP.
+/// Opens sessions from the client to all tasks through node 1, and from a container on node 1 to the VIP.
 fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
     let inside = swarm::containers(cluster, "web")?
         .into_iter()
@@ -88,7 +87,7 @@ fn under_sessions(cluster: &Cluster, what: &str, change: impl Fn() -> Result<()>
         all.extend(started.finish()?);
     }
     let broken: Vec<&Session> = all.iter().filter(|s| !s.ok || s.changed != 0).collect();
-    // An idle session's wait is meant.
+    // An idle session waits on purpose.
     let busy = all.iter().filter(|session| session.kind != SessionKind::Idle);
     let gap = busy.map(|session| session.longest_gap_ms).max().unwrap_or(0);
     println!(
@@ -145,7 +144,7 @@ fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Longer than the others need to miss a node that is really gone.
+/// The agents stay down for longer than the other nodes need to detect a dead node.
 fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> Result<()> {
     let kill = |node: &Node| {
         under_sessions(cluster, &format!("agent of {} killed", node.name()), || {

@@ -66,7 +66,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
         ensure!(shown == "overlay swarm true", "{shown}");
     }
     first.wait_until_all_applied()?;
-    // Each by its container name, from another node.
+    // Each container is reached by its name, from another node.
     let answered = swarm::ask(cluster.node(2), "tool-node2", "http://tool-node3/", 3)?;
     let expected =
         cluster
@@ -131,7 +131,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Its name and subnet are those of one whose last containers are only just going.
+/// The new network has the name and subnet of one whose last containers are still being removed.
 fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     for round in 0..3 {

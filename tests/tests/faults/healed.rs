@@ -20,7 +20,7 @@ pub struct Healthy {
     pub web: BTreeMap<usize, String>,
 }
 
-/// Looks once. The error says what is not right yet.
+/// Checks once. The error says what is not right yet.
 pub fn look(cluster: &Cluster, managers: &[Node], promised: &Services) -> Result<Healthy> {
     let lists = lists(&managers[0])?;
     let [nodes, services, tasks, ..] = &lists;

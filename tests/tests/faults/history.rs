@@ -1,4 +1,4 @@
-//! Checks that the history of one register is linearizable: each operation seems to happen at one moment between its call and its answer.
+//! Checks that the history of one register is linearizable: each operation seems to happen at one moment between its call and its response.
 //!
 //! In general that needs a search (Wing and Gong). Here it does not, because each write has a new value and names the value that it
 //! replaces. The writes that took effect therefore form one chain, and each read has its place in that chain. What remains is to compare

@@ -16,7 +16,7 @@ const SILENCE: Duration = Duration::from_millis(200);
 /// A node is still recovering for about this long after its start. A repeated fault comes within this time.
 const RECOVERY: Duration = Duration::from_secs(2);
 
-/// `nodes` are in the order of their places. `hold` is called while the fault is in force, and returns when it should end.
+/// `nodes` are ordered by their positions. `hold` is called while the fault is active, and returns when it should end.
 ///
 /// Returns whether the fault had its effect. An error means that the node did not come back, or that `hold` failed.
 pub fn inject(

@@ -1,7 +1,6 @@
 //! Searches for faults on real clusters: `cargo xtask test faults [--seed N] [--minutes M]`. `docs/testing.md` says what is checked.
 //!
-//! [`schedule`] turns a seed into waves of faults, and [`run`] plays them with [`inject`]. Meanwhile [`registers`], [`services`] and
-//! [`traffic`] are the clients. [`history`] and [`healed`] judge the result, and [`planted`] tests these judges.
+//! `schedule.rs` turns a seed into waves of faults, and `run.rs` plays them with `inject.rs`. Meanwhile, `registers.rs`, `services.rs` and `traffic.rs` are the clients. `linearizability.rs` and `health_checks.rs` check the result, and `planted.rs` tests these checks.
 
 mod healed;
 mod history;

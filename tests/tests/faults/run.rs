@@ -124,7 +124,7 @@ impl Run {
         self.tally
     }
 
-    /// The nodes in the order of their places.
+    /// Returns the nodes, ordered by their positions.
     fn places(&self) -> Vec<&Node> {
         let mut nodes: Vec<&Node> = self.cluster.nodes.iter().collect();
         nodes.swap(0, self.healthy.leader - 1);

@@ -12,7 +12,7 @@ const SPREAD_MS: usize = 6000;
 const HOUR_S: i64 = 3600;
 const YEAR_S: i64 = 366 * 24 * HOUR_S;
 
-/// A node by its role at the start of a wave. Place 0 is the leader, the other managers follow, and the workers come last.
+/// A node by its role at the start of a wave. Position 0 is the leader, the other managers follow, and the workers come last.
 pub type Place = usize;
 
 pub struct Schedule {

@@ -108,7 +108,7 @@ impl Services {
         let mut promises = self.promises.lock();
         match status {
             Some(200) => promises.insert(name.to_string(), Promise::Removed),
-            // The service was lost. The promise stays, so that `check` reports it.
+            // The service was lost. Its expected state stays, so that `check` reports it.
             Some(404) if promises[name] == Promise::Exists => None,
             Some(404) => promises.insert(name.to_string(), Promise::NotFound),
             _ => promises.insert(name.to_string(), Promise::Unknown),

@@ -18,12 +18,12 @@ const HOST_PORT: u16 = 8093;
 /// Another address of the client.
 const OTHER: &str = "192.168.50.249";
 const BROADCAST: &str = "192.168.50.255";
-/// IPv6 addresses of the client, the first of which is allowed, and of the third node.
+/// The IPv6 addresses of the client (the first of them is allowed), and of the third node.
 const V6: [&str; 3] = ["fd00:50::a", "fd00:50::b", "fd00:50::3"];
-/// Ends of a cable between the client and the first node, without a default route.
+/// The two ends of a link between the client and the first node, without a default route.
 const VPN: [&str; 2] = ["10.99.0.1", "10.99.0.2"];
 
-/// What the client hears at `to` if it calls from `source`: the address that the task sees, or the word for its failure.
+/// Connects to `to` from `source`. Returns the client address that the task sees, or the name of the error.
 fn heard(stage: &Stage, source: &str, to: &str, port: u16) -> Result<String> {
     let route = [format!("route replace {to}/32 dev eth0 src {source}")];
     network::configure(stage.cluster.client.space(), &route)?;
@@ -40,7 +40,7 @@ fn answer(stage: &Stage, to: &str, port: u16) -> Result<String> {
     }
 }
 
-/// Waits until each of the sources hears this at `to`.
+/// Waits until each source gets its expected result at `to`.
 fn expect(stage: &Stage, to: &str, port: u16, wanted: [(&str, &str); 2]) -> Result<()> {
     until(&format!("{wanted:?} at {to}:{port}"), PATIENCE, || {
         for (source, wanted) in wanted {
@@ -74,7 +74,7 @@ fn only_clients_that_are_allowed_connect(stage: &Stage) -> Result<()> {
         "fragments plain tags",
     )?;
     what_runs_in_the_swarm_may(stage)?;
-    // The default counts for services without the label, and only for these.
+    // The default applies only to services without the label.
     manager.skep(&["ingress", "allow", OTHER])?;
     let first = &targets[0];
     expect(
@@ -96,14 +96,14 @@ fn only_clients_that_are_allowed_connect(stage: &Stage) -> Result<()> {
     ports_of_the_host_are_limited(stage, &own)?;
     manager.skep(&["ingress", "allow", "--all"])?;
     expect(stage, first, super::stage::PORT, [(&own, &own), (OTHER, OTHER)])?;
-    // Routes first: the kernel removes those of an address with it.
+    // Routes are removed first, because the kernel removes an address's routes together with the address.
     let routes = targets.iter().map(|to| format!("route del {to}/32 dev eth0"));
     network::configure(space, &routes.collect::<Vec<_>>())?;
     network::configure(space, &[format!("address del {OTHER}/24 dev eth0")])?;
     stage.remove(&["fenced"])
 }
 
-/// `addresses`: the arguments of `tricks.py` for a client that is allowed, and for one that is not. `ways`: the tricks that reach the port.
+/// `addresses` has the arguments of `tricks.py` for an allowed and for a blocked client. `ways` lists the tricks that reach the port.
 fn no_trick_is_a_way_around(stage: &Stage, port: u16, addresses: [Vec<&str>; 2], ways: &str) -> Result<()> {
     let port = port.to_string();
     let answered = |addresses: &[&str]| {
@@ -127,7 +127,7 @@ fn no_trick_is_a_way_around(stage: &Stage, port: u16, addresses: [Vec<&str>; 2],
     Ok(())
 }
 
-/// Processes of a node, and a container that asks another node.
+/// Checks a node's own processes, and a container that connects to another node.
 fn what_runs_in_the_swarm_may(stage: &Stage) -> Result<()> {
     let (node, other) = (stage.node(1), stage.node(2).address());
     for to in [

@@ -1,5 +1,4 @@
-//! Tests that a node gives up its ingress address when the node is cut off or its agent is frozen. Two nodes must never answer for the
-//! address at once. `holder.rs` tests what happens when the node is killed.
+//! Tests that a node gives up its floating IP when the node is cut off or its agent is frozen. Two nodes must never respond for the address at once. `holder.rs` tests what happens when the node is killed.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// The last answer of a node that no longer should give any, far from what is expected (a lease).
+/// The limit for the last ARP reply of a node that should have stopped. It is far above the expected time of one lease.
 const NEVER_MS: u128 = 3_000;
 
 pub fn last_of(heard: &[Heard], node: &Node) -> Option<u128> {
@@ -44,7 +43,7 @@ fn first_other(heard: &[Heard], node: &Node, since: u128) -> Option<u128> {
     others.map(|claim| claim.unix_ms).min()
 }
 
-/// Its probes are lost in both directions, but ARP still reaches it: were it not silent, it would be heard.
+/// The node's probes are lost in both directions, but ARP still reaches it, so any ARP reply from it would be seen.
 fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Stage) -> Result<()> {
     let holder = stage.node(4);
     stage.moved(ADDRESS, holder)?;
@@ -119,7 +118,7 @@ fn a_holder_that_was_cut_off_returns_without_a_second_answer(stage: &Stage) -> R
     Ok(())
 }
 
-/// The kernel's dead man's switch: nobody tells it to stop.
+/// The lease expires in the kernel, without any action of the agent.
 fn a_holder_whose_agent_stands_still_falls_silent(stage: &Stage) -> Result<()> {
     let holder = stage.node(4);
     stage.moved(ADDRESS, holder)?;

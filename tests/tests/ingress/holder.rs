@@ -28,16 +28,16 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// The address of the second holder.
+/// The address of the second active node.
 const SECOND: &str = "192.168.50.101";
 
-/// An address never stays silent longer. Far from what is expected, which is below half a second.
+/// The max outage of an address. It is far above the expected time of less than half a second.
 const NEVER_SILENT_MS: u64 = 5_000;
 
 /// Longer than a take-over and the retransmissions after it.
 const AFTERWARDS: Duration = Duration::from_secs(4);
 
-/// A lease, and what an answer may take.
+/// One lease, plus the time for a response.
 pub const LEASE_MS: u128 = 500;
 
 pub fn ask(stage: &Stage, address: &str, port: u16) -> Result<Answers> {
@@ -48,7 +48,7 @@ pub fn ask(stage: &Stage, address: &str, port: u16) -> Result<Answers> {
         .start_answers(address, port, interval, length)
 }
 
-/// The address answers again, and its new holder is the one that is heard.
+/// Checks that the address responds again, and that the ARP replies come from its new active node.
 fn taken_over(
     stage: &Stage,
     address: &str,
@@ -109,7 +109,7 @@ fn a_holder_that_runs_tasks_is_killed(stage: &Stage) -> Result<()> {
     judge(&crowd.stop()?, killed_ms, &dead)?;
     let new = stage.holder(stage.other_than(&[number])?, ADDRESS)?;
     let now = entry(new, ADDRESS)?;
-    // The new holder is its own predecessor if its lease has lapsed once.
+    // The new active node is its own predecessor if its lease has expired once.
     ensure!(
         [Some(victim.name()), Some(new.name())].contains(&now.previous.as_deref()),
         "{now:?}"

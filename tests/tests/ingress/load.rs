@@ -11,20 +11,20 @@ use skep_tests::{Session, SessionKind};
 
 use super::stage::Stage;
 
-/// Longer than any test keeps them: it ends them itself.
+/// Longer than any test, because each test ends its sessions itself.
 const LENGTH: Duration = Duration::from_secs(3600);
 
-/// A living session never waits longer. Far from what is expected, which is about a second.
+/// The max wait of a live session. It is far above the expected time of about a second.
 const NEVER_MS: u64 = 10_000;
 
-/// A session whose task died has ended by then. Far from what is expected as well.
+/// A session whose task died must have ended within this time. This is also far above the expected time.
 const ENDED_MS: u128 = 10_000;
 
-/// Sessions under way.
+/// Running sessions.
 pub struct Crowd(Vec<Sessions>);
 
 impl Crowd {
-    /// How many of each kind; those that speak pause for `interval` between an answer and the next question.
+    /// `kinds` has the number of sessions of each kind, and their delay between a response and the next request.
     pub fn start(stage: &Stage, target: &str, kinds: &[(SessionKind, usize, u64)]) -> Result<Self> {
         let start = |(kind, count, interval_ms): &(SessionKind, usize, u64)| {
             let interval = Duration::from_millis(*interval_ms);
@@ -36,7 +36,7 @@ impl Crowd {
         kinds.iter().map(start).collect::<Result<_>>().map(Self)
     }
 
-    /// All kinds, in the numbers that the swarm is to carry.
+    /// Starts sessions of all kinds, in the numbers that the swarm must support.
     pub fn of_all_kinds(stage: &Stage, target: &str) -> Result<Self> {
         let kinds = [
             (SessionKind::Idle, 200, 0),
@@ -47,7 +47,7 @@ impl Crowd {
         Self::start(stage, target, &kinds)
     }
 
-    /// Ends them with a last sign of life each; how they fared.
+    /// Ends the sessions, each with a last exchange, and returns their results.
     pub fn stop(self) -> Result<Vec<Session>> {
         self.0.iter().try_for_each(Sessions::end)?;
         let all: Result<Vec<Vec<Session>>> = self.0.into_iter().map(Sessions::finish).collect();
@@ -61,7 +61,7 @@ pub fn hosts_on(tasks: &[TaskContainer], nodes: &[usize]) -> BTreeSet<String> {
     on.map(|task| task.hostname().to_string()).collect()
 }
 
-/// Every session whose task lives must have lived; those whose task was on a killed node must have ended by a reset.
+/// Every session whose task is alive must have survived. Those whose task was on a killed node must have ended with a reset.
 pub fn judge(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> Result<()> {
     for kind in [
         SessionKind::Echo,
@@ -91,7 +91,7 @@ pub fn judge(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> 
     Ok(())
 }
 
-/// None was lost, or stood still for long.
+/// Checks that no session was lost or stalled for long.
 pub fn lived(sessions: &[&Session]) -> Result<()> {
     let lost: Vec<&&Session> = sessions.iter().filter(|session| !session.ok).collect();
     ensure!(
@@ -122,14 +122,14 @@ pub fn lived(sessions: &[&Session]) -> Result<()> {
 fn ended_at_once(sessions: &[&Session], kind: SessionKind, killed_ms: u128) -> Result<()> {
     for session in sessions {
         match kind {
-            // It speaks all the time, so it learns of it.
+            // This kind sends all the time, so it gets a reset.
             SessionKind::Echo => {
                 ensure!(session.error == "reset", "not ended by a reset: {session:?}");
                 ensure!(session.ended_unix_ms < killed_ms + ENDED_MS, "{session:?}");
             }
-            // It speaks once, at the end.
+            // This kind sends once, at the end.
             SessionKind::Idle => ensure!(session.error == "reset", "not ended by a reset: {session:?}"),
-            // It never speaks, so nobody can tell it.
+            // This kind never sends, so it gets no reset.
             SessionKind::Stream => ensure!(!session.ok, "{session:?}"),
             // The next task answers.
             SessionKind::Udp => ensure!(session.ok && session.changed > 0, "{session:?}"),

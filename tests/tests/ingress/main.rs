@@ -25,7 +25,7 @@ use skep_tests::suite;
 
 use stage::Stage;
 
-/// The longest anything may take that is not under test for its speed.
+/// The timeout for anything whose speed is not under test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {

@@ -34,7 +34,7 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
     stage
         .leader()?
         .docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
-    // Not on the managers that die, and two on one node: one of them is killed later.
+    // No task runs on the managers that die. Two run on one node, and one of these is killed later.
     let options = [
         "--network",
         "inner",
@@ -54,7 +54,7 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
     let crowd = Crowd::start(stage, &format!("{ADDRESS}:8085"), &kinds)?;
     let begin = Instant::now();
     let killed_ms = stage.cluster.kill_now(&[1, 2])?;
-    // The holder died with the quorum.
+    // The active node died together with the quorum.
     let witness = stage.node(3);
     let (holder, took) = until("another holder", PATIENCE, || {
         let holder = stage.holder(witness, ADDRESS)?;
@@ -99,7 +99,7 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
     stage.remove(&["lasting"])
 }
 
-/// Ports by every living node and by the address, and names and the VIP from inside.
+/// Checks the ports through every live node and through the floating IP, and the names and the VIP from inside.
 fn all_answers(stage: &Stage, from: &swarm::TaskContainer) -> Result<()> {
     let nodes = stage.cluster.living().map(|node| node.address().to_string());
     for address in nodes.chain([ADDRESS.to_string()]) {
@@ -112,7 +112,7 @@ fn all_answers(stage: &Stage, from: &swarm::TaskContainer) -> Result<()> {
     Ok(())
 }
 
-/// On other nodes too, though nobody can tell them but its own node. (That node starts nothing in its place.)
+/// The container must also leave the tables of other nodes, although only its own node can tell them. That node starts no replacement.
 fn a_dead_container_leaves_the_tables(stage: &Stage, victim: &swarm::TaskContainer) -> Result<()> {
     let tasks = swarm::containers(&stage.cluster, "lasting")?;
     let peer = tasks
@@ -127,7 +127,7 @@ fn a_dead_container_leaves_the_tables(stage: &Stage, victim: &swarm::TaskContain
     })?;
     println!("    a dead container left the name of its peers after {took:.1?}");
     ensure!(after.is_subset(&before), "{after:?} of {before:?}");
-    // And the rows and the VIP.
+    // The same holds for the rows and the VIP.
     swarm::ask(stage.node(5), &peer.name, "http://lasting/", 40)?;
     let url = format!("http://{}:8085/", stage.node(5).address());
     let hosts = client::count_by_host(&stage.cluster.client.get(&url, 60)?)?;

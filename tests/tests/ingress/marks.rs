@@ -26,17 +26,17 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// The tables follow within about a second; this is what they must never take.
+/// The limit for updating the tables, which normally takes about a second.
 const NEVER_MS: u128 = 5_000;
 
-/// What a name stood for from a moment on.
+/// The addresses of a name from a certain time on.
 #[derive(Debug, Deserialize)]
 struct Answer {
     unix_ms: u128,
     addresses: BTreeSet<Ipv4Addr>,
 }
 
-/// Asks for `name` from inside the container for some seconds, and notes each change.
+/// Resolves `name` from inside the container for some seconds, and records each change.
 fn watch_name(node: &Node, container: &str, name: &str, seconds: u64) -> Result<Load> {
     node.start_inside(container, &["resolve", name, "--watch", &seconds.to_string()])
 }

@@ -96,7 +96,7 @@ fn two_addresses_have_the_same_port_each_for_itself(stage: &Stage) -> Result<()>
         all.extend(seen);
     }
     ensure!(all.len() == 4, "{all:?}");
-    // Nor on the address of all, nor on a node's own; and the port of all not on the dedicated one.
+    // The port is neither on the shared floating IP nor on a node's own address, and the shared port is not on the dedicated address.
     let own = stage.node(1).address().to_string();
     for url in [
         format!("http://{ADDRESS}:8086/"),
@@ -139,7 +139,7 @@ fn a_local_port_is_answered_by_its_own_node_only(stage: &Stage) -> Result<()> {
     ensure!(seen == expected, "{seen:?}, not {expected:?}");
     stage.remove(&["near"])?;
     remove(stage, FIRST)?;
-    // Without an address of its own: each node has its own tasks.
+    // Without a dedicated address, each node serves its own tasks.
     let options = [
         "--label",
         "skep.ingress.mode=local",
@@ -243,7 +243,7 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Stage) -> Res
     for words in ["dsr does not work in this swarm", "from node4 do not arrive"] {
         ensure!(error.contains(words), "{error}");
     }
-    // The filter is gone, so it is allowed again, without a restart of anything.
+    // Once the filter is gone, dsr is allowed again without any restart.
     let (_, took) = until("dsr to be allowed again", PATIENCE, || {
         manager.docker_ok(&create).map(Some)
     })?;

@@ -16,20 +16,20 @@ pub const TESTS: &[Test<Stage>] = &[(
     a_node_behind_a_router_dies_and_no_connection_with_it,
 )];
 
-/// As long as a router takes to notice.
+/// The time that a router needs to detect a dead node.
 const NOTICED: Duration = Duration::from_millis(800);
 
 fn a_node_behind_a_router_dies_and_no_connection_with_it(stage: &Stage) -> Result<()> {
     stage.create("behind", 4, 8091, &["--constraint", "node.hostname!=node5"])?;
     let router = Router::start(&stage.cluster)?;
-    // All nodes have the address: those that are not dialed send what a silent client waits for.
+    // All nodes have the address, so nodes that were not dialed send the data that an idle client waits for.
     for node in &stage.cluster.nodes {
         router.prepare(node)?;
     }
     let three: Vec<&Node> = [3, 4, 5].map(|number| stage.node(number)).to_vec();
     router.spread(&three)?;
     let address = ANYCAST_ADDRESS.to_string();
-    // A node learns of the address when it next looks; until then its own stack answers.
+    // A node learns of the address at its next check. Until then, its own stack responds.
     until("answers that see the client", PATIENCE, || {
         for reply in stage.cluster.client.get(&format!("http://{address}:8091/"), 20)? {
             let seen = reply.seen()?;

@@ -28,7 +28,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// Both may answer for a lease after they meet; this is what must never be.
+/// After they reconnect, both nodes may respond for one more lease. This is the hard limit.
 const NEVER_MS: u128 = 3_000;
 
 fn both_nodes_agree_on_a_holder(stage: &Stage) -> Result<()> {
@@ -55,7 +55,7 @@ fn sees(node: &Node, holder: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Its interface has a carrier, but nobody answers behind it.
+/// The node's interface has a carrier, but nothing is reachable through it.
 fn a_node_without_its_gateway_gives_up(stage: &Stage) -> Result<()> {
     let holder = stage.holder(stage.node(1), ADDRESS)?;
     let other = other(stage, holder);
@@ -63,7 +63,7 @@ fn a_node_without_its_gateway_gives_up(stage: &Stage) -> Result<()> {
     let cut_ms = client::unix_ms();
     holder.cut_behind()?;
     sees(other, Some(other.name()))?;
-    // It gave up: who holds it now it cannot know.
+    // The node has given up the address, and cannot know which node holds it now.
     until("the holder gives up", PATIENCE, || {
         Ok((entry(holder, ADDRESS)?.holder.as_deref() != Some(holder.name())).then_some(()))
     })?;
@@ -82,7 +82,7 @@ fn a_node_without_its_gateway_gives_up(stage: &Stage) -> Result<()> {
     stage.healthy()
 }
 
-/// Both have the gateway, so clients on either side have a holder.
+/// Both nodes reach the gateway, so clients on either side have an active node.
 fn parted_nodes_both_hold_until_they_meet(stage: &Stage) -> Result<()> {
     let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(10))?;
     for node in &stage.cluster.nodes {

@@ -26,7 +26,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// Every question must be answered while `change` takes the address from its holder; where it is then.
+/// Every request must get a response while `change` takes the address from its active node. Returns the new active node.
 fn unnoticed<'a>(
     stage: &'a Stage,
     from: &Node,
@@ -67,7 +67,7 @@ fn unnoticed<'a>(
 }
 
 fn a_move_loses_nothing(stage: &Stage) -> Result<()> {
-    // A task that has just started is asked before it listens.
+    // A task that has just started gets requests before it listens.
     stage.settled("web", 6)?;
     let from = stage.holder(stage.node(1), ADDRESS)?;
     let to = stage.other_than(&[from.number()])?;
@@ -81,7 +81,7 @@ fn a_move_loses_nothing(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Its own tasks go on serving meanwhile, whichever node a client comes in through.
+/// The node's own tasks keep serving meanwhile, through any entry node.
 fn an_agent_that_is_stopped_hands_over(stage: &Stage) -> Result<()> {
     let from = stage.node(4);
     stage.create("staying", 5, 8083, &["--replicas-max-per-node", "1"])?;
@@ -93,7 +93,7 @@ fn an_agent_that_is_stopped_hands_over(stage: &Stage) -> Result<()> {
     stage.remove(&["staying"])
 }
 
-/// Its tasks move as well, so what is asked is a service that runs elsewhere.
+/// The node's tasks move as well, so the requests go to a service that runs elsewhere.
 fn a_node_that_is_drained_hands_over(stage: &Stage) -> Result<()> {
     let from = stage.node(5);
     stage.create("staying", 2, 8083, &["--constraint", "node.hostname!=node5"])?;

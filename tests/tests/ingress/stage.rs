@@ -12,10 +12,10 @@ use skep_tests::{Cluster, Node, until};
 
 use super::PATIENCE;
 
-/// On all ports that are published.
+/// The floating IP that serves all published ports.
 pub const ADDRESS: &str = "192.168.50.100";
 
-/// Port of the service that runs wherever there is room.
+/// The port of the service that may run on any node.
 pub const PORT: u16 = 8080;
 
 pub const TESTS: &[Test<Stage>] = &[
@@ -26,7 +26,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// A formed swarm with an address and a service, and who listens to ARP.
+/// A swarm with a floating IP and a service, and an ARP watcher.
 pub struct Stage {
     pub cluster: Cluster,
     pub watcher: Watcher,
@@ -49,7 +49,7 @@ impl Stage {
     pub fn build(label: &str, nodes: usize, managers: usize) -> Result<Self> {
         let cluster = Cluster::builder(label).nodes(nodes).build()?;
         println!("{}", cluster.summary());
-        // Another port than everywhere else.
+        // This swarm uses a non-default port.
         swarm::form_by(&cluster, managers, &["--data-path-port", "5789"])?;
         let watcher = Watcher::start(&cluster)?;
         Ok(Self { cluster, watcher })
@@ -80,7 +80,7 @@ impl Stage {
         self.named(&leader.with_context(|| format!("no leader: {rows:?}"))?[0])
     }
 
-    /// Who holds the address, as `asked` sees it; an error if nobody does.
+    /// Returns the node that holds the address, as `asked` sees it. Fails if no node does.
     pub fn holder(&self, asked: &Node, address: &str) -> Result<&Node> {
         let entry = entry(asked, address)?;
         self.named(entry.holder.as_deref().context("nobody holds it")?)
@@ -146,7 +146,7 @@ impl Stage {
             let manager = self.leader()?;
             let now = swarm::replicas(manager, name)?;
             let tasks = swarm::containers(&self.cluster, name)?;
-            // A limit for each node stands behind it.
+            // A per-node limit may follow the replica count.
             if now.split(' ').next() == Some(&wanted) && tasks.len() == replicas {
                 return Ok(Some(tasks));
             }
@@ -189,13 +189,13 @@ impl Stage {
         self.healthy()
     }
 
-    /// After a test that failed: cables in, nodes alive, nothing but the address and the service of all.
+    /// Resets the swarm after a failed test: reconnects and starts all nodes, and removes everything except the shared address and service.
     pub fn mend(&self) -> Result<()> {
         for node in self.cluster.living() {
             node.heal()?;
             node.heal_behind()?;
             node.part(false)?;
-            // Where it was not made there is nothing to remove.
+            // If the object was not created, there is nothing to remove.
             node.exec(&["nft", "delete table inet deaf"])?;
             if node.agent().is_err() {
                 node.start_agent()?;
@@ -204,7 +204,7 @@ impl Stage {
         self.revive()?;
         let manager = self.leader()?;
         manager.skep(&["ingress", "allow", "--all"])?;
-        // Where there is no zone, this is refused.
+        // This fails if there is no zone.
         manager.skep_output(&["dns", "zone", "rm", super::zones::ZONE])?;
         let services = manager.docker_ok(&["service", "ls", "--format", "{{.Name}}"])?;
         let services: Vec<&str> = services.lines().filter(|name| *name != "web").collect();
@@ -253,7 +253,7 @@ impl Stage {
     }
 }
 
-/// What `asked` says of the address.
+/// Returns the address's entry as the node `asked` reports it.
 pub fn entry(asked: &Node, address: &str) -> Result<Entry> {
     let text = asked.skep(&["ingress", "ls", "-o", "json"])?;
     let entries: Vec<Entry> = serde_json::from_str(&text).with_context(|| text.clone())?;
@@ -263,7 +263,7 @@ pub fn entry(asked: &Node, address: &str) -> Result<Entry> {
     found.with_context(|| format!("{address} is not in {text}"))
 }
 
-/// `MS` after `killed` as the tests print it.
+/// Formats the milliseconds since `killed`, for the tests' output.
 pub fn after(unix_ms: u128, killed: u128) -> String {
     format!("{} ms", unix_ms as i128 - killed as i128)
 }
@@ -294,8 +294,7 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     })?;
     stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
     stage.answers(ADDRESS, PORT)?;
-    // The address is nobody else's, and it can be pinged. In a swarm that has just formed the first owner gets it when it
-    // has answered for five seconds, which may be now.
+    // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the address after it has responded for five seconds, which may be now.
     let before = stage.holder(node, ADDRESS)?.number();
     let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(1))?;
     let ping = ["busybox", "ping", "-c", "2", "-W", "1", ADDRESS];

@@ -37,7 +37,7 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 pub const ZONE: &str = "swarm.example.lan";
-/// Asks as fast as it can for 3 s, and then prints how many of 1,000 idle connections stood.
+/// Queries as fast as it can for 3 s, and then prints how many of 1,000 idle connections stayed open.
 const FLOOD: &str = r#"
 import socket, sys, time
 server, question = (sys.argv[1], 53), bytes.fromhex("000100000001000000000000") + b"\3web\5swarm\7example\3lan\0\0\1\0\1"
@@ -69,7 +69,7 @@ for one in idle:
 print(stood)
 "#;
 
-/// What `dig` heard.
+/// The response that `dig` received.
 #[derive(Debug, PartialEq)]
 struct Heard {
     /// Such as `NXDOMAIN`.
@@ -85,7 +85,7 @@ fn heard(status: &str, answers: &[&str]) -> Heard {
     }
 }
 
-/// Asks all questions, each a name and a type, by one transport: `+notcp`, `+tcp` or `+tls`.
+/// Sends all queries, each a name and a type, over one transport: `+notcp`, `+tcp` or `+tls`.
 fn dig(stage: &Stage, server: &str, options: &[&str], questions: &[(&str, &str)]) -> Result<Vec<Heard>> {
     let server = format!("@{server}");
     let mut words = vec![
@@ -127,7 +127,7 @@ fn addresses(stage: &Stage, server: &str, name: &str, kind: &str) -> Result<Hear
         .context("dig heard nothing")
 }
 
-/// Waits until every living node says this.
+/// Waits until every live node gives this response.
 fn agreed(stage: &Stage, name: &str, wanted: &Heard) -> Result<()> {
     let (_, took) = until(&format!("{name} to be {wanted:?}"), PATIENCE, || {
         for node in stage.cluster.living() {
@@ -248,7 +248,7 @@ fn names_follow_services_and_nodes(stage: &Stage) -> Result<()> {
     agreed(stage, "db", &heard("NOERROR", &[&own(fourth), &own(fifth)]))?;
     manager.docker_ok(&["service", "rm", "db"])?;
     agreed(stage, "db", &heard("NXDOMAIN", &[]))?;
-    // A port of everybody's is at the ingress address, which may move.
+    // A shared port resolves to the floating IP, which may move.
     stage.create("shop", 1, 8095, &[])?;
     agreed(stage, "shop", &heard("NOERROR", &[ADDRESS]))?;
     manager.docker_ok(&["service", "scale", "--detach", "shop=0"])?;
@@ -346,7 +346,7 @@ fn a_flood_of_questions_disturbs_no_container(stage: &Stage) -> Result<()> {
     let stood: usize = String::from_utf8_lossy(&output.stdout).trim().parse()?;
     println!("    {asked} answers inside; {stood} of 1000 idle connections stood");
     ensure!((1..=32).contains(&stood), "{stood} connections of one client");
-    // Whoever asks like anybody else is answered again.
+    // A client with a normal query rate gets responses again.
     until("an answer after the flood", PATIENCE, || {
         let found = addresses(stage, &server, "web", "A")?;
         ensure!(found == heard("NOERROR", &[ADDRESS]), "{found:?}");

@@ -11,7 +11,7 @@ use super::{PATIENCE, Stage, install};
 /// The machine with firewalld, from the first test on.
 const NUMBER: usize = 2;
 
-/// Where an administrator has dockerd open its socket itself.
+/// The drop-in with which an administrator makes dockerd open its socket itself.
 const OPTIONS: &str = "/etc/systemd/system/docker.service.d/own.conf";
 const OWN_SOCKET: &str = "mkdir -p /etc/systemd/system/docker.service.d
 printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dockerd -H unix:///var/run/docker.sock\n' >/etc/systemd/system/docker.service.d/own.conf
@@ -20,7 +20,7 @@ systemctl restart docker";
 
 pub fn the_doctor_opens_the_ports_that_firewalld_closes(stage: &Stage) -> Result<()> {
     let machine = stage.machine(NUMBER);
-    // Docker speaks only to a firewalld that runs when it starts, and the installation restarts it.
+    // Docker uses firewalld only if it runs when Docker starts, and the installation restarts Docker.
     machine.sh("systemctl enable --now firewalld")?;
     machine.sh(OWN_SOCKET)?;
     let said = install(machine, "/root/skep.deb")?;
@@ -39,7 +39,7 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(stage: &Stage) -> Result
     Ok(())
 }
 
-/// The installation says that docker commands do not reach Skep, and which file is to be changed. That helps.
+/// Checks that the installation says that docker commands do not reach Skep, and names the file to change. Also checks that the change works.
 fn expect_way_to_the_socket(machine: &Machine, said: &str) -> Result<()> {
     let remedy = format!(
         "write -H fd:// in place of -H unix:///var/run/docker.sock in {OPTIONS}, then run: skep docker-socket take"
@@ -61,7 +61,7 @@ fn expect_way_to_the_socket(machine: &Machine, said: &str) -> Result<()> {
 
 /// What the doctor has to say about the firewall.
 fn findings(machine: &Machine) -> Result<Vec<Value>> {
-    // It fails if there is an error.
+    // The command fails if it finds an error.
     let said = machine.run(&["skep", "doctor", "--output", "json"])?.stdout;
     let mut answer: Value = serde_json::from_str(&said).with_context(|| said.clone())?;
     let findings = answer["findings"].as_array_mut().map(std::mem::take);

@@ -1,5 +1,4 @@
-//! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`hosts/swarm.rs`): the move host by host under
-//! constant requests, the way back, and power cuts in the middle of steps.
+//! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`hosts/swarm.rs`): the host-by-host migration under constant requests, the undo, and power cuts in the middle of steps.
 //!
 //! With `SKEP_POWER_CUTS=all`, long tests follow: the power is cut in every action of every step, and the way back is taken from every
 //! step. With any value, the tests show what `skep migrate` prints.
@@ -54,8 +53,7 @@ pub fn tests() -> Vec<Test<Swarm>> {
     }
 }
 
-/// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not passed on loses
-/// five requests in each second of its host's step, which takes many seconds.
+/// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not forwarded loses five requests in each second of its host's step, which takes many seconds.
 const LOST: usize = 10;
 const RUN: &str = "run --yes";
 const UNDO: &str = "undo --yes";

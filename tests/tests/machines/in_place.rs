@@ -63,7 +63,7 @@ docker config inspect --format '{{.Spec.Labels}} {{json .Spec.Data}}' mode
 docker node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' self
 docker info --format '{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}'";
 const UNDO: &str = "skep migrate undo --yes --accept-loss features,protection";
-/// Skep's state while the host goes back, and its key.
+/// Skep's sealed state during an undo, and its key.
 const PARCEL: &str = "/var/lib/docker/root/swarm.from-skep /etc/skep/migrate-undo.key";
 
 /// What dockerd leaves behind when it exits too early, which happens only on some runs.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use skep_tests::Machine;
 
-/// Each line is one thing. What changes by itself is left out: logs, caches, dpkg's and Docker's own data.
+/// Prints one item per line. Leaves out what changes by itself: logs, caches, and the data of dpkg and Docker.
 const SCRIPT: &str = r#"
 find / -xdev \( -path /proc -o -path /sys -o -path /run -o -path /tmp -o -path /root -o -path /var/tmp -o -path /var/log \
   -o -path /var/cache -o -path /var/lib/apt -o -path /var/lib/dpkg -o -path /var/lib/docker -o -path /var/lib/containerd \
@@ -35,7 +35,7 @@ impl Inventory {
         Ok(Self(text.lines().map(ToString::to_string).collect()))
     }
 
-    /// An error that names what is there now and was not there before, and the other way round.
+    /// Fails with a list of the items that were added or removed.
     pub fn expect_same(&self, before: &Self) -> Result<()> {
         let new: Vec<&String> = self.0.difference(&before.0).collect();
         let gone: Vec<&String> = before.0.difference(&self.0).collect();

@@ -41,7 +41,7 @@ pub const TESTS: &[Test<Stage>] = &[
 
 const INTERVAL: Duration = Duration::from_millis(20);
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
-/// Bytes that Skep may take of a machine with 1 GB, kernel maps included.
+/// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
 const SMALL: u64 = 80 << 20;
 
 /// All requests that clients send while `work` is done must be answered, and no task may be replaced.

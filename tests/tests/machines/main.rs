@@ -1,11 +1,6 @@
-//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and run in order. First, a
-//! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
-//! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`) and on
-//! three more (`hosts`). If the kernel has IPVS, two machines then move with Docker's routing mesh (`mesh`).
+//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and run in order. First, a host moves from Docker Swarm to Skep (`migrate_by_hand.rs`). Then a swarm goes through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
 //!
-//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as the next version,
-//! and supports the test-only feature level (`level::TEST_ONLY`). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
-//! and `released` runs last.
+//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
 
 mod firewall;
 mod hosts;
@@ -28,14 +23,14 @@ use skep_tests::suite::{self, Test};
 
 use inventory::Inventory;
 
-/// The longest anything may take that is not under test for its speed.
+/// The timeout for anything whose speed is not under test.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// By which `vagrant up` makes its machines.
+/// The script with which `vagrant up` provisions its machines.
 const PROVISION: &str = include_str!("../../../vagrant/provision.sh");
 /// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle of a migration.
 const PRUNE: &str = "[ ! -e /etc/systemd/system/docker.socket.d/skep.conf ] || export DOCKER_HOST=unix:///run/docker-engine/docker.sock
 docker container prune --force --filter label!=plain; docker volume prune --force; docker image prune --all --force";
-/// The third machine is small.
+/// The memory of the third machine.
 const SMALL: u64 = 1 << 30;
 
 /// The machines, and what the tests install on them.
@@ -110,7 +105,7 @@ fn boot(memory: &[u64]) -> Result<Machines> {
     Ok(machines)
 }
 
-/// Installs a package as a user does; what apt and the package said.
+/// Installs a package as a user does. Returns the output of apt and the package.
 fn install(machine: &Machine, package: &str) -> Result<String> {
     let said = machine.run(&["apt-get", "install", "--yes", "--allow-downgrades", package])?;
     said.ok().with_context(|| format!("install {package}"))

@@ -37,7 +37,7 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// lose one more request for each host. A host that does not answer for one second loses four.
 const CHANCE: usize = 2;
 
-/// How a request reached its task. The client address that the task saw tells the ways apart.
+/// How a request reached its task. The client address that the task saw distinguishes the paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     /// The task saw an address of Docker's network `ingress`.

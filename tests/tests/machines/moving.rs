@@ -31,7 +31,7 @@ fn step(heading: &str) -> Result<String> {
         .split("\n## ")
         .next()
         .unwrap_or_default();
-    // What a shell asks for more of stands in lines that are indented further.
+    // Continuation lines of a shell command are indented further.
     let lines = section.lines().filter_map(|line| {
         line.strip_prefix("    # ")
             .or_else(|| line.strip_prefix("        "))
@@ -41,7 +41,7 @@ fn step(heading: &str) -> Result<String> {
     Ok(format!("set -e\n{}\n", script.join("\n")))
 }
 
-/// Writes down the secret that it was given, in its volume.
+/// A service that writes the secret that it was given to its volume.
 const DATABASE: &str = "docker service create --quiet --detach=false --name db --secret password \
     --mount type=volume,source=data,target=/data busybox sh -c 'cat /run/secrets/password >>/data/passwords; sleep 100000'";
 
@@ -64,7 +64,7 @@ fn task(machine: &Machine) -> Result<String> {
     Ok(id)
 }
 
-/// dockerd opens its socket itself, and another one for clients elsewhere, as many guides have it.
+/// Makes dockerd open its socket itself, and a second one for remote clients, as many guides recommend.
 const OWN_SOCKET: &str = r#"mkdir -p /etc/docker /etc/systemd/system/docker.service.d
 cat >/etc/docker/daemon.json <<'END'
 {
@@ -131,7 +131,7 @@ fn expect_unchanged(machine: &Machine) -> Result<()> {
 /// The machine whose user forgets to leave the swarm first.
 const FORGETFUL: usize = 3;
 
-/// What a user does who takes Skep off a machine.
+/// Runs the commands with which a user removes Skep from a machine.
 fn leave(machine: &Machine) -> Result<()> {
     if machine.number() == FORGETFUL {
         removal_keeps_a_node(machine)?;

@@ -21,7 +21,7 @@ use skep_network::io::nft;
 use skep_network::{Feed, Network, NetworkConfig};
 use tokio::sync::watch;
 
-/// `alone INDEX ADDRESS ITEM...`: the items are what the node knows from before.
+/// `alone INDEX ADDRESS ITEM...`: the items are the node's initial assignments.
 pub fn run(arguments: &[String]) -> Result<()> {
     let [index, address, known @ ..] = arguments else {
         bail!("alone INDEX ADDRESS ITEM...")
@@ -37,7 +37,7 @@ pub fn run(arguments: &[String]) -> Result<()> {
     runtime.block_on(serve(index.parse()?, address.parse()?, items))
 }
 
-/// `skep tunnel`: what the network starts is the program that it is in itself.
+/// Runs `skep tunnel`. The network starts its own executable for that, which is this test program.
 pub fn tunnel() -> Result<()> {
     #[derive(Parser)]
     enum Command {
@@ -59,7 +59,7 @@ pub fn tunnel() -> Result<()> {
     Ok(runtime.block_on(skep_wireguard::process::run(address, &socket))?)
 }
 
-/// Only DNS over TLS for clients outside shows a certificate.
+/// Returns a dummy identity. Only DNS over TLS for outside clients presents a certificate.
 fn nobody() -> Identity {
     let text = String::new;
     Identity {
@@ -108,7 +108,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
             }
         }
     });
-    // The number inside the namespaces, by which a test ends this process.
+    // Prints the PID inside the namespaces, with which a test kills this process.
     answer(&format!("ready {}", std::process::id()));
     while let Some(line) = lines.recv().await {
         let words: Vec<&str> = line.split_whitespace().collect();

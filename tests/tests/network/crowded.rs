@@ -8,9 +8,9 @@ use skep_tests::until;
 
 use super::fixture::Fixture;
 
-/// Room for flows on a node that knows nothing of its memory.
+/// The size of the flow table on a node that does not know its memory size.
 const LIMIT: usize = 131_072;
-/// The node looks at its flows every 10 s, and tells its problems every 5 s.
+/// The node checks its flows every 10 s, and reports its problems every 5 s.
 const PATIENCE: Duration = Duration::from_secs(40);
 
 pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> {

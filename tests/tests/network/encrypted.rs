@@ -18,7 +18,7 @@ fn is_in_kernel(node: &Node) -> Result<(bool, bool)> {
     Ok((listed.contains("skep-wg0"), made.success()))
 }
 
-/// What both nodes are told of the network.
+/// The assignments that both nodes get for the network.
 const CLOSED: [&str; 3] = [
     "network closed 4100 10.0.3.0/24 10.0.3.1 encrypted",
     "endpoint sender closed - 10.0.3.10 1 -",
@@ -26,9 +26,9 @@ const CLOSED: [&str; 3] = [
 ];
 const URL: &str = "http://10.0.3.20/";
 
-/// For containers between which `load` runs: it chooses how a stream meets congestion.
+/// Options for containers that run `load`, which needs to set the congestion control.
 const MEASURED: &[&str] = &["--cap-add", "NET_ADMIN"];
-/// How often a stream through the tunnel is held against a plain one.
+/// How often a stream through the tunnel is compared with a plain one.
 const PAIRS: usize = 5;
 
 const ATTACHMENT: &str = "attachment sender closed 10.0.3.10/24";
@@ -47,7 +47,7 @@ fn exchange_keys(fixture: &Fixture) -> Result<()> {
     peers(fixture)?.iter().try_for_each(|peer| fixture.tell(peer))
 }
 
-/// Node 1 gets another key pair, and gives the old one up when node 2 uses the new one.
+/// Node 1 gets a new key pair, and drops the old one once node 2 uses the new one.
 fn replace_keys(fixture: &Fixture) -> Result<()> {
     let old = fixture.ask("keys")?;
     let renewed = fixture.ask("renew")?;
@@ -101,7 +101,7 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
     take_away(fixture, "closed", ["sender", "receiver"])
 }
 
-/// A container on each node, and what the nodes know of it.
+/// Removes the container on each node, and its assignments.
 fn take_away(fixture: &Fixture, network: &str, containers: [&str; 2]) -> Result<()> {
     for (node, name) in fixture.cluster.nodes.iter().zip(containers) {
         node.docker_ok(&["rm", "-f", name])?;
@@ -114,8 +114,7 @@ fn take_away(fixture: &Fixture, network: &str, containers: [&str; 2]) -> Result<
     Ok(())
 }
 
-/// Streams through the tunnel and through the plain network in turn. With the kernel's WireGuard on hardware that is worth measuring
-/// (`cargo xtask vm --kvm`) this is the figure to look at.
+/// Streams through the tunnel and through the plain network in turn, and prints the speeds. The result is meaningful with the kernel's WireGuard on real hardware (`cargo xtask vm --kvm`).
 fn tell_its_price(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     let plain = [

@@ -10,15 +10,14 @@ use skep_tests::{Cluster, Node, Output, newest_nft, until};
 
 use super::PATIENCE;
 
-/// Two nodes with dockerd and, instead of the agent, their network alone. Node 1 has the newest `nft`, and node 2 that of this
-/// machine.
+/// Two nodes that run dockerd and only the agent's network part. Node 1 has the newest `nft`, and node 2 has this machine's.
 pub struct Fixture {
     pub cluster: Cluster,
     alone: Mutex<Alone>,
     other: Mutex<Alone>,
 }
 
-/// What node 1 is told at first. Addresses of attachments that only one node uses do no harm on the other.
+/// The initial assignments of node 1. Addresses of attachments that only one node uses do no harm on the other.
 const ITEMS: [&str; 9] = [
     "peer 1 192.168.50.1",
     "peer 2 192.168.50.2",
@@ -39,7 +38,7 @@ struct Alone {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
-    /// Number of the process inside the namespaces.
+    /// The PID inside the namespaces.
     pid: String,
 }
 
@@ -76,7 +75,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// One line to both.
+    /// Sends a line to both nodes.
     pub fn tell(&self, line: &str) -> Result<()> {
         self.ask(line)?;
         self.ask_other(line)?;
@@ -87,7 +86,7 @@ impl Fixture {
         self.cluster.node(1)
     }
 
-    /// One line to the network; its answer, an error if it is one.
+    /// Sends a line to node 1's network, and returns the response. An error response is an error.
     pub fn ask(&self, line: &str) -> Result<String> {
         self.alone.lock().ask(line)
     }
@@ -104,7 +103,7 @@ impl Fixture {
 /// Starts a container that serves on port 80. `name` must not be a hexadecimal number such as `c2`: Docker takes an unknown name for the
 /// prefix of an id, and would remove another container whose id begins with it.
 pub fn start(node: &Node, network: &str, address: &str, name: &str, more: &[&str]) -> Result<String> {
-    // Of a test that failed.
+    // Removes the container that a failed test may have left.
     node.docker(&["rm", "-f", name])?;
     let place = ["--network", network, "--ip", address];
     let id = node.docker_ok(&[&["run", "-d", "--name", name], &place[..], more, &["skep-test"]].concat())?;
@@ -166,7 +165,7 @@ impl Alone {
 
 impl Drop for Alone {
     fn drop(&mut self) {
-        // Already gone is as good.
+        // It does not matter if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }

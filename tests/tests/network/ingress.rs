@@ -8,7 +8,7 @@ use super::PATIENCE;
 use super::fixture::Fixture;
 
 const INGRESS: &str = "192.168.50.100";
-/// The ingress hook of both nodes: what it is told goes into a file beside it.
+/// The ingress hook of both nodes. It logs its calls to a file beside it.
 pub const HOOK: &str = "/var/lib/skep/hook";
 const SCRIPT: &str = r#"#!/bin/sh
 if [ $1 = assign ]; then echo "$2" >>$0.told; elif [ -s $0.told ]; then echo here; else echo elsewhere; fi"#;
@@ -57,9 +57,9 @@ pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
     };
     fixture.tell(&format!("ingress {INGRESS}/24 1 1,2"))?;
     wait_for(one, two)?;
-    // Only the holder's program answers: the kernels' own ARP never does.
+    // Only the active node's eBPF program responds to ARP. The kernels never do.
     ensure!(claimants(fixture)? == [mac(one)?].into());
-    // With nobody to renew it, it would go.
+    // The address would expire if nothing renewed it.
     let shown = one.exec(&["ip", "-4", "address", "show", "dev", "eth0"])?.ok()?;
     ensure!(
         shown.contains("noprefixroute") && shown.contains("valid_lft"),

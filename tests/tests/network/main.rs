@@ -21,7 +21,7 @@ use fixture::{Fixture, inside, start};
 use ingress::an_ingress_address_lives_on_its_holder;
 use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
-/// The longest anything may take that is not under test for its speed.
+/// The timeout for anything whose speed is not under test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
@@ -301,7 +301,7 @@ fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// What is left of iptables after Docker was switched to nftables: its policy, and no chain for the rules of others.
+/// After Docker is switched to nftables, iptables keeps its policy, but has no chain for other programs' rules.
 fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
     fixture.run("app", "10.0.1.10", "first")?;
     let own = |chain: &str| {

@@ -34,7 +34,7 @@ pub fn the_resolver_has_only_dns(fixture: &Fixture) -> Result<()> {
     start(node, "ingress", "10.255.0.11", "first", &[])?;
     start(node, "inside", "10.0.2.10", "second", &[])?;
     fixture.ask("published web 8080 80 10.255.0.11@1")?;
-    // A name server of the user's must not get the questions for the node's.
+    // A user's name server must not get the queries for the node's resolver.
     fixture.ask("published names 53/udp 80 10.255.0.11@1")?;
     fixture.ask("endpoint task20 inside - 10.0.2.20 2 -")?;
     let get = |address: &str| {

@@ -1,12 +1,11 @@
-//! Lists the differences between the answers of Docker's Swarm and Skep. `normal.rs` first normalizes ids, times and addresses, and
-//! `known.rs` reads which differences are allowed.
+//! Lists the differences between the responses of Docker's Swarm and Skep. `normal.rs` first normalizes ids, times and addresses, and `known.rs` reads which differences are allowed.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::normal::Leaves;
 
-/// One part of an answer that is not the same on both sides.
+/// One part of a response that differs between the two sides.
 #[derive(Clone, Debug)]
 pub struct Difference {
     pub path: String,

@@ -26,15 +26,15 @@ use maker::Maker;
 
 const SEED: u32 = 1;
 const SECONDS: u64 = 30;
-/// How many requests schemathesis makes of each operation, good ones and as many bad ones.
+/// The number of valid requests that schemathesis generates for each operation. It generates as many invalid ones.
 const EACH: u32 = 4;
 const MAKING: Duration = Duration::from_secs(180);
-/// After so many there is enough to look at.
+/// The run stops after this many failures.
 const MOST_WRONG: usize = 10;
-/// What would end the swarm. Among others a forced init does.
+/// Paths that would destroy the swarm, for example by a forced init.
 const LEFT_OUT: &[&str] = &["/swarm/init", "/swarm/leave", "/swarm/unlock", "/networks/prune"];
 
-/// A request, the same for both sides but for what is asked of each.
+/// A request. It is the same for both sides, except for values that are looked up on each side.
 #[derive(Deserialize)]
 struct Request {
     method: String,
@@ -42,12 +42,12 @@ struct Request {
     body: Option<String>,
 }
 
-/// What was found so far.
+/// The findings so far.
 struct Hunt<'a> {
     stage: &'a Stage,
     count: usize,
     wrong: Vec<String>,
-    /// How often the sides answered differently, with an example.
+    /// How often the two sides responded differently, with an example.
     statuses: BTreeMap<String, (usize, String)>,
 }
 
@@ -61,7 +61,7 @@ fn schema() -> Result<Value> {
     serde_json::from_str(&read("schema.json")?).context("schema.json")
 }
 
-/// Requests of our own.
+/// Sends the requests of our own generator.
 pub fn run(stage: &Stage) -> Result<()> {
     let given = std::env::var("SKEP_FUZZ_SECONDS").ok();
     let seconds = given.and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
@@ -80,7 +80,7 @@ pub fn run(stage: &Stage) -> Result<()> {
     hunt.end(seed)
 }
 
-/// Those of schemathesis.
+/// Sends the requests that schemathesis generates.
 pub fn schemathesis(stage: &Stage) -> Result<()> {
     tools::require()?;
     let seed = seed();
@@ -110,7 +110,7 @@ impl<'a> Hunt<'a> {
         }
     }
 
-    /// Sends a request to both sides and looks at what came of it.
+    /// Sends a request to both sides, and checks the results.
     fn send(&mut self, request: &Request) -> Result<()> {
         let (swarm, skep) = (&self.stage.swarm, &self.stage.skep);
         if self.count.is_multiple_of(50) {
@@ -163,7 +163,7 @@ fn without_query(path: &str) -> &str {
     path.split('?').next().unwrap_or(path)
 }
 
-/// Objects that requests find. Those that are there already are refused, which is as well.
+/// Creates the objects that requests refer to. It does not matter if they already exist.
 fn base(side: &Side) -> Result<()> {
     let objects = [
         (
@@ -183,7 +183,7 @@ fn base(side: &Side) -> Result<()> {
     Ok(())
 }
 
-/// Sends the request; what it made is removed again.
+/// Sends the request, and removes what it created.
 fn send(side: &Side, request: &Request) -> Result<(u16, String)> {
     let reply = side.request(&request.method, &request.path, request.body.as_deref())?;
     if reply.status == 201 {
@@ -195,7 +195,7 @@ fn send(side: &Side, request: &Request) -> Result<(u16, String)> {
     Ok((reply.status, reply.body))
 }
 
-/// What a rejected request may not change: what is there, and which version of it.
+/// Returns what a rejected request must not change: the objects and their versions.
 fn state(side: &Side) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for path in [

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-/// An answer that takes longer is a hang.
+/// A response that takes longer counts as a hang.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Stands for the status of an answer that was lost, see [`request`].
+/// The status of a lost response. See [`request`].
 pub const RESET: u16 = 0;
 
-/// Status and body of an answer.
+/// The status and body of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub status: u16,
@@ -46,7 +46,7 @@ fn exchange(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<
         .and_then(|()| stream.write_all(content.as_bytes()))
         .and_then(|()| stream.read_to_end(&mut bytes));
     match exchanged {
-        // Who answers without having read the whole body resets the connection behind its answer, which may be lost.
+        // A server that responds without reading the whole body then resets the connection, so its response may be lost.
         Err(error) if [ErrorKind::ConnectionReset, ErrorKind::BrokenPipe].contains(&error.kind()) => {
             Ok(parse(&bytes).unwrap_or(Reply {
                 status: RESET,

@@ -25,7 +25,7 @@ impl Purpose {
     }
 }
 
-/// The list, and which of its lines were of use.
+/// The list of allowed differences, and which of its lines were used.
 pub struct Known {
     purposes: Vec<Purpose>,
     unbuilt: BTreeSet<String>,

@@ -30,7 +30,7 @@ use side::{Side, Variables};
 
 /// Scripts, stacks and the schema.
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle");
-/// There must be as many steps, so that none gets lost.
+/// The scripts must have at least this many steps, so that none gets lost.
 const LEAST_STEPS: usize = 150;
 /// The time in which both sides must finish a change.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub struct Stage {
     swarm: Side,
     skep: Side,
     known: Known,
-    /// Steps that leave the list of what is not built, or enter it (true), when it is written anew.
+    /// The steps to remove from the `unbuilt` list, or to add to it (true), when the list is rewritten.
     changes: Mutex<Vec<(String, bool)>>,
     /// Steps that were run.
     done: Mutex<BTreeSet<String>>,
@@ -52,7 +52,7 @@ pub struct Stage {
 impl Stage {
     fn build() -> Result<Self> {
         let known = Known::parse(&read("differences.txt")?)?;
-        // Once, before two clusters at a time would make them.
+        // Builds the images once, before two clusters would build them in parallel.
         images::archive(&testbox::build()?).context("make the test images")?;
         let (swarm, skep) = std::thread::scope(|scope| {
             let swarm = scope.spawn(|| Side::build("oraclea", false));
@@ -151,7 +151,7 @@ impl Stage {
         changes.push((step.to_string(), unbuilt));
     }
 
-    /// Writes `differences.txt` anew: without the steps that are as in Swarm now, with those that are not.
+    /// Rewrites `differences.txt`: removes the steps that now match Swarm, and adds those that do not.
     fn write_list(&self) -> Result<()> {
         let changes = self.changes.lock();
         let old = read("differences.txt")?;
@@ -182,7 +182,7 @@ impl Stage {
     }
 }
 
-/// `SKEP_ORACLE_BLESS=1` writes the list of what is not built anew instead of failing; what it writes is to be read.
+/// `SKEP_ORACLE_BLESS=1` rewrites the `unbuilt` list instead of failing. Review the result.
 fn bless() -> bool {
     std::env::var_os("SKEP_ORACLE_BLESS").is_some()
 }
@@ -195,7 +195,7 @@ fn read(file: &str) -> Result<String> {
 
 fn main() -> ExitCode {
     let tests: &[suite::Test<Stage>] = &[
-        // First, since it lists all tasks: in Swarm those of jobs outlive their service.
+        // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their service.
         ("tasks", |stage| stage.script("tasks")),
         ("services", |stage| stage.script("services")),
         ("service_options", |stage| stage.script("options")),
@@ -230,7 +230,7 @@ fn inside_containers(stage: &Stage) -> Result<()> {
     stage.both(Side::clean).map(drop)
 }
 
-/// Every line of the list explained something, and no step got lost. Only after all scripts.
+/// Checks that every line of the list was used, and that no step got lost. Must run after all scripts.
 fn lists(stage: &Stage) -> Result<()> {
     if bless() {
         stage.write_list()?;

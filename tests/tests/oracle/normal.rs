@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Members whose value says nothing: it is a number or text of the one cluster.
+/// JSON members whose values are specific to one cluster.
 const OPAQUE: &[&str] = &[
     "Index",
     "PID",
@@ -20,7 +20,7 @@ const OPAQUE: &[&str] = &[
 /// Ports that Swarm chooses (swarmkit manager/allocator/cnmallocator/portallocator.go).
 const CHOSEN_PORTS: std::ops::RangeInclusive<u64> = 30_000..=32_767;
 
-/// Every leaf of an answer by its path.
+/// Every leaf of a response, by its path.
 pub type Leaves = BTreeMap<String, String>;
 
 /// The leaves of a text that may be JSON.
@@ -50,7 +50,7 @@ fn flatten(path: &str, value: Value, into: &mut Leaves) {
             }
         }
         Value::Array(mut elements) if !elements.is_empty() => {
-            // The CLI keeps what `--env-add` gives in a map of Go's, whose order is chance.
+            // The CLI keeps the values of `--env-add` in a Go map, whose order is random.
             if path.ends_with(".Env") {
                 elements.sort_by_key(Value::to_string);
             }
@@ -74,7 +74,7 @@ fn flatten(path: &str, value: Value, into: &mut Leaves) {
     }
 }
 
-/// Objects of a list come in no order; elements that are no objects keep theirs.
+/// Sorts the objects of a list, because their order is arbitrary. Other elements keep their order.
 fn sorted(mut elements: Vec<Value>) -> Vec<Value> {
     if elements.iter().all(Value::is_object) {
         elements.sort_by_key(|element| {
@@ -85,7 +85,7 @@ fn sorted(mut elements: Vec<Value>) -> Vec<Value> {
     elements
 }
 
-/// A text without what is of the one cluster.
+/// Replaces the cluster-specific parts of a text with placeholders.
 pub fn normal(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -102,7 +102,7 @@ pub fn normal(text: &str) -> String {
     out
 }
 
-/// The token that `text` begins with: its length, and what stands for it.
+/// Returns the length of the first token of `text`, and its replacement.
 fn token(text: &str) -> (usize, String) {
     let length = |of: fn(char) -> bool| text.find(|c| !of(c)).unwrap_or(text.len());
     let word = &text[..length(|c| c.is_ascii_alphanumeric())];
@@ -137,7 +137,7 @@ fn replaced(word: &str) -> &str {
     let small = word.chars().all(|c| c.is_ascii_digit() || c.is_ascii_lowercase());
     let digits = word.chars().filter(char::is_ascii_digit).count();
     match word.len() {
-        // One of 3,000 has no digit.
+        // One id in 3,000 has no digit.
         25 if small => "<id>",
         64 if hex => "<hex>",
         12 if small && digits > 0 && digits < 12 => "<short id>",

@@ -134,7 +134,7 @@ fn probe(kind: ProbeKind, text: &str) -> Result<Action> {
     })
 }
 
-/// Splits a command line: blanks part words, single and double quotes hold them together.
+/// Splits a command line at spaces, except inside single or double quotes.
 pub fn words(line: &str) -> Result<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

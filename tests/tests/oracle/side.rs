@@ -14,9 +14,9 @@ use super::{http, inside};
 /// The version that dockerd here speaks, on both sides.
 pub const VERSION: &str = "1.41";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A state that needs a feature which is not there never comes.
+/// A state that needs an unimplemented feature is never reached.
 const PATIENCE_UNBUILT: Duration = Duration::from_secs(2);
-/// What takes longer is said, for the whole must not take long.
+/// Steps that take longer are reported, to keep the whole test fast.
 const SLOW: Duration = Duration::from_secs(5);
 /// A config must be smaller than this many bytes.
 const CONFIG_LIMIT: usize = 1000 * 1024;
@@ -25,7 +25,7 @@ const SECRET_LIMIT: usize = 500 * 1024;
 
 pub struct Side {
     pub cluster: Cluster,
-    /// This is Swarm: what it never shows is a mistake of the script.
+    /// This side is Docker's Swarm. If it never reaches a state, the script is wrong.
     oracle: bool,
 }
 
@@ -54,7 +54,7 @@ impl Side {
         })
     }
 
-    /// Runs a step. What it answers is data; an error is a failure of the test itself.
+    /// Runs a step, and returns its response. An error is a failure of the test itself.
     pub fn step(&self, step: &Step, variables: &mut Variables, unbuilt: bool) -> Result<Leaves> {
         let begin = Instant::now();
         let seen = self.act(&step.action, variables, unbuilt);
@@ -146,7 +146,7 @@ impl Side {
         } else {
             format!("/v{VERSION}{path}")
         };
-        // As every client sends it: hyper and Go differ in what else they take.
+        // The request is sent as every client sends it, because hyper and Go differ in what else they accept.
         let escaped = [("{", "%7B"), ("}", "%7D"), ("\"", "%22"), (" ", "%20")];
         let path = escaped
             .iter()
@@ -154,7 +154,7 @@ impl Side {
         http::request(&self.cluster.node(1).docker_host(), method, &path, body)
     }
 
-    /// The text that came, or the last other one.
+    /// Waits for `text`, and returns it, or else the last output.
     fn wait(&self, text: &str, arguments: &str, patience: Duration) -> Result<String> {
         let begin = Instant::now();
         loop {
@@ -176,7 +176,7 @@ impl Side {
                 self.docker(&format!("{kind} rm {id}"))?.ok()?;
             }
         }
-        // Those that ended, Swarm keeps longer.
+        // Swarm keeps ended tasks longer.
         let tasks = "ps --quiet --filter label=com.docker.swarm.task.id";
         let left = self.wait("", tasks, PATIENCE)?;
         ensure!(left.is_empty(), "containers of tasks stay: {left}");
@@ -194,7 +194,7 @@ impl Side {
     }
 }
 
-/// Lists come in no order, and the CLI creates a stack's services in none; JSON is left alone. Ids sort as what stands for them.
+/// Sorts the lines, because lists have no order, and the CLI creates a stack's services in any order. JSON is unchanged. Ids sort by their placeholders.
 fn ordered(text: &str) -> String {
     if text.starts_with(['[', '{']) {
         return text.to_string();

@@ -36,7 +36,7 @@ fn steps(name: &str, files: &[String]) -> Result<String> {
         lines += &deploy(name, &second, "again", " --prune")?;
     }
     lines += &format!("{name}/rm: cli stack rm {name}\n");
-    // Not its tasks: those of a job outlive it in Swarm.
+    // The stack's tasks are not listed, because in Swarm the tasks of a job outlive it.
     let label = format!("label=com.docker.stack.namespace={name}");
     lines += &format!("{name}/gone: wait == service ls --quiet --filter {label}\n");
     Ok(lines)

@@ -19,7 +19,7 @@ use crate::kernel::{self, HostId};
 use states::States;
 pub use states::stamp_of;
 
-/// Once the successor leads, a hand-over waits at most this long for the successor's answer (`control/src/raft/hand_over.rs`).
+/// Once the successor leads, a leader transfer waits at most this long for the successor's response (`control/src/raft/hand_over.rs`).
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// A manager takes a step in this time. A longer gap between two steps is a pause of its process.
 const GAP: Duration = Duration::from_millis(250);
@@ -33,15 +33,15 @@ struct Checks {
     managers: Vec<Watched>,
     /// By term.
     leaders: BTreeMap<u64, RaftId>,
-    /// The most that each manager has had.
+    /// The highest progress that each manager has had.
     reached: BTreeMap<RaftId, Reached>,
     /// The index of the first entry that named each member.
     listed_at: BTreeMap<RaftId, u64>,
     /// The newest voters, with the term and the index of their entry.
     voters: ((u64, u64), BTreeSet<RaftId>),
-    /// The managers whose disks the test has set back.
+    /// The managers whose disks the test has rolled back.
     set_back: BTreeSet<RaftId>,
-    /// The items that were checked last.
+    /// The assignments that were checked last.
     items: BTreeMap<Process, Arc<Items>>,
     states: States,
 }
@@ -50,9 +50,9 @@ struct Watched {
     process: Process,
     host: HostId,
     witness: Witness,
-    /// The last sight, and its time.
+    /// The last Raft status, and its time.
     last: Option<(Duration, Sight)>,
-    /// While the manager hands over: the last index in its log at the beginning, and for how long it has had later entries.
+    /// During a leader transfer: the last index in the manager's log at the start, and how long it has had later entries.
     yielding: Option<(u64, Duration)>,
 }
 
@@ -114,7 +114,7 @@ pub fn voters() -> BTreeSet<RaftId> {
     CHECKS.lock().voters.1.clone()
 }
 
-/// The last sight of the newest manager on a host.
+/// Returns the last Raft status of the newest manager on a host.
 pub fn sight(host: HostId) -> Option<Sight> {
     let checks = CHECKS.lock();
     let watched = checks.managers.iter().rfind(|watched| watched.host == host)?;
@@ -150,7 +150,7 @@ impl Watched {
 }
 
 impl Checks {
-    /// False: the manager is gone.
+    /// Checks one manager. Returns false if the manager is gone.
     fn look_at(&mut self, watched: &mut Watched) -> bool {
         let Some(sight) = watched.witness.look() else {
             return false;

@@ -62,7 +62,7 @@ impl Counter {
         (history.acknowledged, history.reads)
     }
 
-    /// Returns the number and the config. `None`: the manager has no answer.
+    /// Returns the number and the config, or `None` if the manager does not respond.
     pub async fn read(&self, world: &World, host: HostId) -> Option<(u64, Value)> {
         let least = self.0.lock().highest();
         let answer = world.call(host, &format!("GET {PATH}"), &Value::Null).await;
@@ -104,7 +104,7 @@ impl Counter {
                 history.acknowledged += 1;
                 history.learn(number + 1, write);
             }
-            // A write that is applied twice gets this answer for its second time.
+            // A write that is applied twice gets this response the second time.
             Err(failure) if failure.says("out of sequence") => {
                 history.refused.insert(write);
                 assert_ne!(

@@ -31,7 +31,7 @@ pub struct Engine {
     /// By id.
     containers: BTreeMap<String, Container>,
     created: u64,
-    /// Each with the type of the events that it wants.
+    /// The event subscribers, each with the type of events that it wants.
     followers: Vec<(&'static str, mpsc::UnboundedSender<Value>)>,
     pub stamp: u64,
     /// Calls wait until then.
@@ -259,7 +259,7 @@ async fn answer(world: Arc<World>, host: HostId, request: Request) -> Response {
     Json(answer).into_response()
 }
 
-/// An Engine that is down gives no answer. A refusal would fail the task.
+/// An Engine that is down does not respond. An error response would fail the task.
 fn broken_connection() -> Response {
     let failure = futures_util::stream::iter([Err::<String, _>(std::io::Error::other("the Engine is down"))]);
     Response::new(Body::from_stream(failure))

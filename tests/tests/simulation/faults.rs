@@ -28,7 +28,7 @@ pub enum Fault {
     Split,
     /// The host loses the other managers, but not the workers.
     CutFromManagers,
-    /// Some hosts do not hear the host, or the host does not hear them.
+    /// Some hosts do not receive the host's packets, or the host does not receive theirs.
     OneWayCut,
     ResetConnections,
     ClockJump,
@@ -171,7 +171,7 @@ async fn stop(world: &World, host: &Host, fault: Fault, time: Duration) {
     host.start();
 }
 
-/// The links that a fault of the network troubles.
+/// Returns the links that a network fault affects.
 fn links(world: &World, fault: Fault, host: HostId) -> Vec<(HostId, HostId)> {
     let all = 0..world.hosts.len();
     let some: Vec<HostId> = all.clone().filter(|_| world.one_in(2)).collect();

@@ -24,7 +24,7 @@ use crate::world::World;
 /// Linux's shortest retransmission timeout.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// A fault of the way from one host to another. The way back is another link.
+/// A fault of the link from one host to another. The reverse direction is a separate link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
     Cut,
@@ -36,13 +36,13 @@ pub enum Trouble {
 
 #[derive(Default)]
 pub struct Network {
-    /// A trouble is listed once for each fault that causes it.
+    /// A link fault is listed once for each fault that causes it.
     troubles: Mutex<BTreeMap<(HostId, HostId), Vec<Trouble>>>,
     resets: Notify,
 }
 
 impl Network {
-    /// Troubles the links for a while.
+    /// Applies a fault to the links for a while.
     pub async fn trouble(&self, links: &[(HostId, HostId)], trouble: Trouble, time: Duration) {
         for link in links {
             self.troubles.lock().entry(*link).or_default().push(trouble);

@@ -43,7 +43,7 @@ pub struct World {
     pub chance: Mutex<Chance>,
 }
 
-/// Why a request has no good answer.
+/// Why a request failed.
 #[derive(Debug)]
 pub enum Failure {
     /// The HTTP status and the message.
@@ -170,7 +170,7 @@ impl World {
     }
 }
 
-/// Looks ten times a second until `is_true`.
+/// Polls ten times a second until `is_true`.
 pub async fn until(is_true: impl Fn() -> bool) {
     while !is_true() {
         sleep(Duration::from_millis(100)).await;

@@ -23,7 +23,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ("a_pending_task_is_explained", a_pending_task_is_explained),
 ];
 
-/// Seconds from one run to the next: longer than a swarm is without a leader.
+/// The seconds between two runs. This is longer than a swarm stays without a leader.
 const PERIOD: u64 = 10;
 const DEATHS: usize = 5;
 const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/cronjob.yml");
@@ -63,7 +63,7 @@ fn a_service_changes_while_it_runs(stage: &Stage) -> Result<()> {
         "yearly",
     ];
     stage.docker(&update)?;
-    // Whatever the managers make of the change, they have done it when they have done something later.
+    // Once the managers have handled a later change, they have also handled this one.
     stage.create("later", &[], "1/1")?;
     let after = swarm::containers(&stage.cluster, "yearly")?;
     ensure!(before.len() == 1 && before == after, "{before:?} {after:?}");
@@ -101,7 +101,7 @@ fn wait_for_tick() -> Result<()> {
     Ok(())
 }
 
-/// While they die, a stack for swarm-cronjob has its runs, too: one each minute.
+/// While leaders die, a stack for swarm-cronjob also gets its runs, one each minute.
 fn each_time_has_one_run_though_leaders_die(stage: &Stage) -> Result<()> {
     deploy_stack_for_swarm_cronjob(stage)?;
     each_tick_has_one_run(stage)?;
@@ -226,7 +226,7 @@ fn a_pending_task_is_explained(stage: &Stage) -> Result<()> {
         );
         Ok(Some(()))
     })?;
-    // What it says to do helps.
+    // The suggested command works.
     stage.docker(&["node", "update", "--label-add", "disk=ssd", node])?;
     swarm::wait_for_replicas(stage.node(1), "picky", "1/1", PATIENCE)?;
     let told = stage.node(1).skep(&["explain", "picky"])?;

@@ -91,7 +91,7 @@ fn a_worker_that_cannot_write_gets_no_tasks_until_it_can(stage: &Stage) -> Resul
             );
             Ok(Some(()))
         })?;
-        // What it is told to stop it stops.
+        // The node still stops the tasks that it is told to stop.
         stage.remove(&["before", "elsewhere"])?;
         sh(node, "rm /var/lib/skep/fill")?;
         wait_for_state(stage, node, "Ready", "")?;
@@ -122,7 +122,7 @@ fn a_manager_with_a_full_disk_waits_for_room(stage: &Stage) -> Result<()> {
     let large = large.display().to_string();
     let mut names = Vec::new();
     on_a_small_disk(node, 16, || {
-        // The agent has just started: nobody is to take that for a fault of the others.
+        // The agent has just started, which must not be reported as a fault of the other nodes.
         let status = node.skep(&["status"])?;
         ensure!(status.contains("3 of 3 answer"), "{status}");
         swarm::wait_for_nodes(node, 3, PATIENCE)?;
@@ -222,7 +222,7 @@ fn a_manager_with_damaged_ledgers_loses_nothing(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Names are answered again when the node has heard of its managers.
+/// Names resolve again once the node has reached its managers.
 fn reaches_itself(node: &Node, container: &str) -> Result<()> {
     until("an answer by the service's name", PATIENCE, || {
         Ok(Some(swarm::ask(node, container, "http://before/", 1)?))

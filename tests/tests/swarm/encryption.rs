@@ -29,7 +29,7 @@ pub const TESTS: &[Test<Stage>] = &[
 /// Requests in each phase: from every task to the VIP. The VIP picks tasks by a hash, and must not pick only one of two by chance.
 const REQUESTS: usize = 40;
 
-/// Does something while somebody listens; how many answers could be read on the way.
+/// Runs `work` while the switch is captured. Returns how many responses were readable.
 fn overheard(stage: &Stage, phase: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
     let listener = Listener::start(&stage.cluster)?;
     work().with_context(|| phase.to_string())?;
@@ -60,7 +60,7 @@ fn mtu(node: &Node, container: &str) -> Result<String> {
     node.docker_ok(&arguments)
 }
 
-/// The processes that encrypt on the node, by their numbers outside.
+/// Returns the host PIDs of the node's userspace WireGuard processes.
 fn tunnels(node: &Node) -> Result<Vec<i32>> {
     let found = std::fs::read_dir("/proc")?.flatten().filter_map(|entry| {
         let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
@@ -76,7 +76,7 @@ fn tunnels(node: &Node) -> Result<Vec<i32>> {
     Ok(found.collect())
 }
 
-/// Takes away what encrypts on the node: its process or, where the kernel does it, the kernel's device.
+/// Removes the node's WireGuard: its process, or its kernel device.
 fn end_tunnel(node: &Node) -> Result<()> {
     match tunnels(node)?[..] {
         [process] => kill(Pid::from_raw(process), Signal::SIGKILL)?,
@@ -91,7 +91,7 @@ fn end_tunnel(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// While datagrams go to and fro, none of which may be lost.
+/// Replaces the keys under UDP traffic. No datagram may be lost.
 fn new_keys(stage: &Stage, task: &TaskContainer) -> Result<()> {
     let node = stage.node(task.node);
     let keys = || node.skep(&["net", "tunnel"]);
@@ -119,7 +119,7 @@ fn new_keys(stage: &Stage, task: &TaskContainer) -> Result<()> {
     Ok(())
 }
 
-/// Without its agent and without what encrypts, a node's task reaches the tasks of its own node only.
+/// Without its agent and without WireGuard, a node's task reaches only the tasks of its own node.
 fn nothing_gets_out(stage: &Stage, task: &TaskContainer) -> Result<()> {
     let node = stage.node(task.node);
     let url = format!("http://{}/", swarm::virtual_ip(node, "safe", "closed")?);
@@ -188,7 +188,7 @@ fn an_encrypted_network_is_read_by_nobody(stage: &Stage) -> Result<()> {
 
     let none = overheard(stage, "an agent restarts", || {
         stage.node(2).restart_agent()?;
-        // Names are answered a moment after the agent's socket.
+        // DNS starts a moment after the agent's socket.
         until("names again", PATIENCE, || {
             ask_around(stage, "safe", &tasks).map(Some)
         })
@@ -238,7 +238,7 @@ fn ask_the_mesh(stage: &Stage, tasks: usize) -> Result<()> {
     Ok(())
 }
 
-/// Networks that nobody asked to encrypt, while they are in use, and the routing mesh.
+/// Covers unencrypted networks that are in use, and the routing mesh.
 fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "any"])?;
     let options = ["--replicas", "3", "--network", "any", "--publish", "8096:80"];
@@ -270,7 +270,7 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     })?;
     let none = overheard(stage, "a swarm that encrypts always", talk)?;
     ensure!(none == 0, "{none} answers could be read");
-    // The containers' interfaces are still those of a network with larger packets.
+    // The containers' interfaces still have the larger MTU of an unencrypted network.
     for address in swarm::resolve(node, task, "tasks.any")? {
         let address = address.to_string();
         node.docker_ok(&["exec", task, "ping", "-c", "3", "-s", "1400", &address])?;

@@ -15,7 +15,7 @@ pub const TESTS: &[Test<Stage>] = &[("who_talks_to_whom_is_told", who_talks_to_w
 const PORT: u16 = 8074;
 /// No client has such an address.
 const ALLOWED: &str = "skep.ingress.allow=192.0.2.0/24";
-/// Nobody waits for longer for an answer that does not come, in ms.
+/// The timeout for a request that is dropped, in ms.
 const SILENCE: &str = "300";
 
 fn who_talks_to_whom_is_told(stage: &Stage) -> Result<()> {
@@ -112,7 +112,7 @@ fn what_fails_is_told(
     })
 }
 
-/// Does something until it is told of.
+/// Repeats an action until its flow is reported.
 pub fn told(
     follow: &Follow,
     what: &str,

@@ -30,7 +30,7 @@ fn serve(stage: &Stage, name: &str, options: &[&str], replicas: usize) -> Result
     swarm::containers(&stage.cluster, name)
 }
 
-/// IPv6 addresses of a name, once a container is told of `count` of them.
+/// Waits until `name` resolves to `count` IPv6 addresses in the container, and returns them.
 fn resolve(stage: &Stage, from: &TaskContainer, name: &str, count: usize) -> Result<BTreeSet<String>> {
     let ask = [
         "exec",
@@ -52,7 +52,7 @@ fn resolve(stage: &Stage, from: &TaskContainer, name: &str, count: usize) -> Res
     Ok(found)
 }
 
-/// Host names and clients' addresses that servers say, asked from a container.
+/// Sends requests from a container. Returns the host names and client addresses that the servers report.
 fn ask(stage: &Stage, from: &TaskContainer, address: &str, count: usize) -> Result<BTreeSet<[String; 2]>> {
     let url = format!("http://[{address}]/");
     let count = count.to_string();
@@ -117,7 +117,7 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
     }
 
     let follow = Follow::start(stage.node(1), &["--service", "web"])?;
-    // It leads to another task after some calls: what a task says to itself leaves no container.
+    // After some calls, the VIP leads to another task. A task's calls to itself do not leave its container.
     for address in &vip {
         let from = tasks[0].name.rsplit_once('.').context("no task's name")?.0;
         let to = [("/from/task", from), ("/to/service", "web"), ("/to/port", "80")];
@@ -176,7 +176,7 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
             ensure!(hosts.len() == 2, "{hosts:?}");
             Ok(Some(()))
         })?;
-        // IPv4 as ever.
+        // IPv4 still works.
         stage
             .cluster
             .client

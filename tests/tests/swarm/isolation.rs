@@ -20,7 +20,7 @@ const NETWORKS: [(&str, &str, &[&str]); 3] = [
     ("blue", "10.72.0", &["--opt", "encrypted"]),
     ("green", "10.73.0", &["--internal"]),
 ];
-/// Nobody drops packets for so long that an answer comes later, in ms.
+/// A request without a response after this many ms counts as dropped.
 const SILENCE: &str = "400";
 
 /// A service with a task on every node, which serves port 80 and publishes nothing.
@@ -52,7 +52,7 @@ impl Party {
         })
     }
 
-    /// All by which somebody could try to get there.
+    /// Returns all names and addresses through which the service might be reached.
     fn doors(&self) -> Vec<String> {
         let mut doors = vec![
             self.name.to_string(),
@@ -65,9 +65,9 @@ impl Party {
     }
 }
 
-/// The doors through which the container got an answer.
+/// Returns the targets from which the container got a response.
 fn open_doors(stage: &Stage, from: &TaskContainer, doors: &[String]) -> Result<Vec<String>> {
-    // All at once: what is dropped takes its time. A name that nobody knows is a closed door, too.
+    // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also counts as unreachable.
     let line = format!(
         "for door in {}; do \
          (skep-testbox get http://$door/ --timeout-ms {SILENCE} 2>/dev/null | grep -q '\"ok\":true' && echo $door) & \
@@ -81,7 +81,7 @@ fn open_doors(stage: &Stage, from: &TaskContainer, doors: &[String]) -> Result<V
     Ok(output.lines().map(String::from).collect())
 }
 
-/// Every task of every network tries all doors of the others; its own VIP is the control.
+/// Every task of every network tries all targets of the other networks. Its own VIP is the control.
 fn check(stage: &Stage, parties: &[Party], when: &str) -> Result<()> {
     thread::scope(|scope| {
         let tries: Vec<_> = parties
@@ -104,7 +104,7 @@ fn check_one(stage: &Stage, parties: &[Party], own: &Party, task: &TaskContainer
     doors.extend(stage.cluster.nodes.iter().map(|node| node.address().to_string()));
     let own_vip = own.vip.to_string();
     doors.push(own_vip.clone());
-    // A try on a busy machine, where not even the own door opens in time, says nothing.
+    // On a busy machine, an attempt in which even the task's own VIP times out proves nothing.
     let (open, _) = until("an open door", PATIENCE, || {
         let open = open_doors(stage, task, &doors)?;
         Ok((!open.is_empty()).then_some(open))

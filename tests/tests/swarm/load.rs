@@ -35,12 +35,12 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 const PORT: &str = "8095";
-/// What a client asks in one round: so many requests, one each interval whatever becomes of the others.
+/// The number of requests in one round. One is sent each interval, without waiting for earlier ones.
 const REQUESTS: usize = 250;
 const INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server that is slow to come up, and a check that sees when it is there.
+/// A server that starts slowly, and a health check that detects when it is ready.
 const SLOW: &[&str] = &["sh", "-c", "sleep 1; exec skep-testbox serve"];
 const CHECK: &[&str] = &[
     "--health-cmd",
@@ -51,7 +51,7 @@ const CHECK: &[&str] = &[
     "10",
 ];
 
-/// Asks in rounds of a few seconds, until one has begun after `done`.
+/// Sends requests in rounds of a few seconds, until a round has begun after `done`.
 fn ask(done: &AtomicBool, start: impl Fn() -> Result<Load>) -> Result<Vec<Reply>> {
     let mut replies = Vec::new();
     loop {
@@ -63,8 +63,7 @@ fn ask(done: &AtomicBool, start: impl Fn() -> Result<Load>) -> Result<Vec<Reply>
     }
 }
 
-/// Through a published port. Of one node: a client that dials several may use one port of its own for two of them at the same
-/// time, which a task cannot tell apart.
+/// Sends requests through the published port of one node. A client that dials several nodes may use the same source port for two of them at once, which a task cannot distinguish.
 fn ask_port(stage: &Stage, done: &AtomicBool) -> Result<Vec<Reply>> {
     let url = format!("http://{}:{PORT}/sleep/50", stage.node(2).address());
     ask(done, || {
@@ -73,7 +72,7 @@ fn ask_port(stage: &Stage, done: &AtomicBool) -> Result<Vec<Reply>> {
     })
 }
 
-/// Through the VIP, from inside the network.
+/// Sends requests through the VIP, from inside the network.
 fn ask_vip(stage: &Stage, done: &AtomicBool) -> Result<Vec<Reply>> {
     let inside = swarm::containers(&stage.cluster, "asker")?;
     let asker = inside.first().context("the asker does not run")?;
@@ -93,7 +92,7 @@ fn ask_vip(stage: &Stage, done: &AtomicBool) -> Result<Vec<Reply>> {
     })
 }
 
-/// Updates the service `web` by `change` while clients ask, and wants every answer.
+/// Updates the service `web` with `change` under load. Every request must succeed.
 fn update_while_asked(stage: &Stage, replicas: usize, change: &[&str]) -> Result<()> {
     let old = swarm::containers(&stage.cluster, "web")?;
     ensure!(old.len() == replicas, "{old:?}");
@@ -127,7 +126,7 @@ fn update_while_asked(stage: &Stage, replicas: usize, change: &[&str]) -> Result
     Ok(())
 }
 
-/// Creates `web` with `options` and somebody who asks it from inside the network, and updates it by `change`.
+/// Creates `web` with `options` and a client inside the network, and updates `web` with `change`.
 fn with_asker(
     stage: &Stage,
     network: &str,
@@ -161,7 +160,7 @@ fn remove(stage: &Stage, network: &str) -> Result<()> {
     Ok(())
 }
 
-/// A replica at a time stops before the new one starts, and that takes its time until it answers.
+/// One replica at a time stops before its replacement starts, and the replacement needs time until it responds.
 fn an_update_with_a_health_check_fails_no_request(stage: &Stage) -> Result<()> {
     with_asker(stage, "checked", CHECK, 3, &[])?;
     remove(stage, "checked")
@@ -187,7 +186,7 @@ fn a_new_task_is_asked_when_it_listens(stage: &Stage) -> Result<()> {
     stage.remove(&["web"])
 }
 
-/// One replica, without a check: there is always one that answers, the old one with the old secret.
+/// With one replica and no health check, one task always responds. The old task has the old secret.
 fn a_secret_is_rotated_and_no_request_fails(stage: &Stage) -> Result<()> {
     secrets::create(stage, "secret", &[], "key.1", "one")?;
     secrets::create(stage, "secret", &[], "key.2", "two")?;
@@ -222,7 +221,7 @@ fn a_stop_waits_for_the_connections(stage: &Stage) -> Result<()> {
     create(stage, "web", &options, &[])?;
     swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
     let old = swarm::containers(&stage.cluster, "web")?;
-    // Through a node that does not run the task: its connection is known there no more than on a router.
+    // The client connects through a node that does not run the task, and so has no state for the connection.
     let entry = stage
         .cluster
         .nodes

@@ -26,7 +26,7 @@ fn roles(stage: &Stage, from: usize) -> Result<Vec<[String; 3]>> {
     swarm::nodes(stage.node(from))
 }
 
-/// Waits until the first node shows the third as that, such as `Reachable` or nothing.
+/// Waits until the first node shows this manager status for the third, such as `Reachable` or empty.
 fn third_is(stage: &Stage, wanted: &str) -> Result<()> {
     let name = stage.node(3).name();
     until(&format!("{name} as {wanted:?}"), PATIENCE, || {
@@ -44,7 +44,7 @@ fn a_manager_is_demoted_and_promoted_while_its_task_runs(stage: &Stage) -> Resul
     let name = stage.node(3).name();
     let constraint = format!("node.hostname=={name}");
     let before = stage.create("stays", &["--constraint", &constraint], "1/1")?;
-    // Its Engine's own word, for the container must not even have been started anew.
+    // Asks the Engine itself, because the container must not even have restarted.
     let started = || {
         let format = "{{.Id}} {{.State.StartedAt}}";
         stage
@@ -104,7 +104,7 @@ fn settings_of_the_swarm_are_updated(stage: &Stage) -> Result<()> {
         "48h",
     ])?;
     ensure!(shown(1)? == "20000", "{}", shown(1)?);
-    // Nodes beat by the new period at once, or they would be called down.
+    // Nodes must use the new heartbeat period at once, or they would be marked as down.
     swarm::wait_for_nodes(stage.node(2), 3, PATIENCE)?;
     let error = stage.refused(&["swarm", "update", "--cert-expiry", "59m"])?;
     ensure!(

@@ -27,7 +27,7 @@ pub const TESTS: &[Test<Stage>] = &[
 /// A service by name, its options, its program, and how its task ends: desired state, state, error.
 type Run<'a> = (&'a str, &'a [&'a str], &'a [&'a str], [&'a str; 3]);
 
-/// `docker service ps`, newest first within a place: name, desired state, first word of the state, error.
+/// Returns the rows of `docker service ps`, newest first within a slot: name, desired state, first word of the state, and error.
 fn tasks(stage: &Stage, service: &str) -> Result<Vec<[String; 4]>> {
     let format = "{{.Name}}|{{.DesiredState}}|{{.CurrentState}}|{{.Error}}";
     let text = stage.docker(&["service", "ps", "--no-trunc", "--format", format, service])?;
@@ -41,7 +41,7 @@ fn tasks(stage: &Stage, service: &str) -> Result<Vec<[String; 4]>> {
     Ok(text.lines().map(row).collect())
 }
 
-/// Waits until one of the service's tasks reads so: desired state, state, error.
+/// Waits until one of the service's tasks has this desired state, state and error.
 fn wait_for_task(stage: &Stage, service: &str, wanted: [&str; 3]) -> Result<()> {
     until(&format!("a task of {service} as {wanted:?}"), PATIENCE, || {
         let tasks = tasks(stage, service)?;
@@ -113,7 +113,7 @@ fn a_global_service_is_on_every_node(stage: &Stage) -> Result<()> {
     wait(stage, "all", "2/2")?;
     availability(stage, 3, "active")?;
     wait(stage, "all", "3/3")?;
-    // A drained one loses it, and nobody takes its place.
+    // A drained node loses its task, which is not replaced.
     availability(stage, 2, "drain")?;
     wait(stage, "all", "2/2")?;
     wait_for_nodes(stage, "all", &[1, 3])?;
@@ -201,7 +201,7 @@ fn jobs_run_to_their_end(stage: &Stage) -> Result<()> {
     ensure!(tasks(stage, "work")?.len() == 6);
     stage.docker(&["service", "scale", "--detach", "work=4"])?;
     wait(stage, "work", "0/2 (4/4 completed)")?;
-    // On every node; one that is paused runs it when it may.
+    // A global job runs on every node. A paused node runs it once it is active again.
     availability(stage, 2, "pause")?;
     stage.docker(&[
         "service",
@@ -299,7 +299,7 @@ fn tasks_end_in_swarms_words(stage: &Stage) -> Result<()> {
     for (name, _, _, wanted) in runs {
         wait_for_task(stage, name, wanted)?;
     }
-    // Success is the end, failure is tried once more.
+    // A successful task is not restarted. A failed one is retried once.
     let twice = |name: &str| {
         until("a second attempt", PATIENCE, || {
             Ok((tasks(stage, name)?.len() == 2).then_some(()))

@@ -22,7 +22,7 @@ fn run(stage: &Stage, name: &str, options: &[&str], command: &[&str]) -> Result<
     Ok(())
 }
 
-/// The container is told these addresses, from its first question on if `at_once`.
+/// Checks that the container resolves these names to these addresses. With `at_once`, the first query must already succeed.
 fn finds(stage: &Stage, container: &str, wanted: &[(&str, &str)], at_once: bool) -> Result<()> {
     let all = || -> Result<()> {
         for (name, address) in wanted {
@@ -39,7 +39,7 @@ fn finds(stage: &Stage, container: &str, wanted: &[(&str, &str)], at_once: bool)
     Ok(())
 }
 
-/// The node's own name server is another one from now on.
+/// Changes the node's own name server.
 fn set_name_server(stage: &Stage, server: Ipv4Addr) -> Result<()> {
     let write = format!("echo nameserver {server} > /etc/resolv.conf");
     stage.node(NODE).exec(&["sh", "-c", &write])?.ok()?;
@@ -123,7 +123,7 @@ fn own_name_servers_come_after_the_swarm(stage: &Stage, vip: &str, here: &str) -
         finds(stage, container, &wanted, true)?;
         let node = stage.node(NODE);
         let text = node.docker_ok(&["exec", container, "cat", "/etc/resolv.conf"])?;
-        // One server: some programs ask all of them at once.
+        // The container gets only one server, because some programs query all of them at once.
         let servers = text.lines().filter(|line| line.starts_with("nameserver"));
         ensure!(servers.count() == 1, "{text}");
         ensure!(
@@ -133,7 +133,7 @@ fn own_name_servers_come_after_the_swarm(stage: &Stage, vip: &str, here: &str) -
         let chosen = node.docker_ok(&["inspect", "--format", "{{.HostConfig.Dns}}", container])?;
         ensure!(chosen == format!("[{server}]"), "{chosen}");
     }
-    // Where the configuration of many programs says that Docker's resolver is.
+    // Many programs are configured with this address of Docker's resolver.
     let ask = ["exec", &tasks[0].id, "nslookup", "api", "127.0.0.11"];
     let answer = stage.node(NODE).docker_ok(&ask)?;
     ensure!(answer.contains(vip), "{answer}");
@@ -162,7 +162,7 @@ fn a_container_that_joins_later_has_all_names(stage: &Stage, vip: &str) -> Resul
         "{error}"
     );
 
-    // From Docker's default bridge, where it had no resolver of Docker's.
+    // The container comes from Docker's default bridge, where it had no Docker resolver.
     run(stage, "bridged", &[], &[])?;
     node.docker_ok(&["network", "connect", "corp", "bridged"])?;
     finds(stage, "bridged", &[all[0], others[1]], true)?;

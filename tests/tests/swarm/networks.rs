@@ -64,7 +64,7 @@ fn reaches(stage: &Stage, container: &TaskContainer, servers: &[String]) -> Resu
     Ok(())
 }
 
-/// Addresses of the service's tasks, once the container is told of `count` of them.
+/// Waits until the container resolves `count` addresses for the service's tasks, and returns them.
 fn addresses(stage: &Stage, from: &TaskContainer, service: &str, count: usize) -> Result<Vec<Ipv4Addr>> {
     let name = format!("tasks.{service}");
     let (found, _) = until(&format!("{count} addresses of {name}"), PATIENCE, || {
@@ -158,7 +158,7 @@ fn a_network_has_its_options_and_its_end(stage: &Stage) -> Result<()> {
     let error = stage.refused(&["network", "rm", "small"])?;
     ensure!(error.contains("is in use by service"), "{error}");
     stage.remove(&["few"])?;
-    // What was freed can be had at once, also by who replaces a container of that address.
+    // A freed address is available at once, also to the replacement of the container that had it.
     let run = ["run", "--detach", "--name", "fixed", "--network", "small"];
     for _ in 0..2 {
         let options = ["--ip", "10.65.0.2", "busybox", "sleep", "1000"];
@@ -169,7 +169,7 @@ fn a_network_has_its_options_and_its_end(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// The subnet that a new network is given is none that a node has for itself.
+/// A new network must not get a subnet that a node uses locally.
 fn subnets_leave_local_networks_alone(stage: &Stage) -> Result<()> {
     let node = stage.node(2);
     node.docker_ok(&["network", "create", "--subnet", "10.0.0.0/17", "lan"])?;
@@ -252,7 +252,7 @@ fn the_ingress_network_is_replaced(stage: &Stage) -> Result<()> {
 fn names(stage: &Stage, from: &TaskContainer, wanted: &[(&str, usize)]) -> Result<()> {
     until(&format!("the names {wanted:?}"), PATIENCE, || {
         for (name, count) in wanted {
-            // A name that is none is an error of the client.
+            // The client reports an unknown name as an error.
             let found = swarm::resolve(stage.node(from.node), &from.id, name).unwrap_or_default();
             ensure!(found.len() == *count, "{name}: {found:?}");
         }
@@ -402,7 +402,7 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Connections that the kernel follows in a container's namespace, after one to `server`.
+/// Returns the number of conntrack entries in a container's namespace, after one connection to `server`.
 fn tracked(stage: &Stage, container: &TaskContainer, server: &str) -> Result<u32> {
     // A DNS query would count, because the loopback is always tracked.
     let address = swarm::virtual_ip(stage.node(1), server, "quick")?;
@@ -429,7 +429,7 @@ fn only_tasks_with_a_firewall_are_tracked(stage: &Stage) -> Result<()> {
         from_plain == 0 && from_guarded > 0,
         "{from_plain}, {from_guarded}"
     );
-    // The address of the Engine's resolver is translated as ever; it knows the containers of its node.
+    // The address of the Engine's resolver is still translated. That resolver knows the containers of its node.
     let ask = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
     stage.node(plain[0].node).docker_ok(&ask)?;
     stage.remove(&["plain", "guarded"])?;

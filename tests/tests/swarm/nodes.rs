@@ -29,7 +29,7 @@ pub const TESTS: &[Test<Stage>] = &[
 
 const PORT: &str = "8124";
 
-/// A service on every node, with a network and a port: what a node that comes back has to have again.
+/// Creates a global service with a network and a port. A node that returns must get all of these again.
 fn create_everywhere(stage: &Stage) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "all"])?;
     let published = format!("{PORT}:80");
@@ -127,7 +127,7 @@ fn a_node_that_was_wiped_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
     remove_everywhere(stage)
 }
 
-/// As after a new lease of DHCP: another address in the same subnet, and the same way out.
+/// Changes the node's address as a new DHCP lease does, with the same subnet and gateway.
 fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     let script = format!(
         "way=$(ip route show default) && ip address del {before}/24 dev eth0 && ip address add {after}/24 dev eth0 && \
@@ -137,7 +137,7 @@ fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// Its tasks are reached through the first node, and it is itself by its new address.
+/// Checks that the node's tasks are reachable through the first node, and the node itself at its new address.
 fn is_reached_at(stage: &Stage, node: &Node, address: Ipv4Addr) -> Result<()> {
     let shown = ["node", "inspect", "--format", "{{.Status.Addr}}", node.name()];
     until("the new address", PATIENCE, || {

@@ -163,7 +163,7 @@ fn what_no_node_can_do_is_refused_at_once(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// A stack is deployed service by service: a refusal would keep the others from coming.
+/// A stack is deployed service by service, so a rejection would block the remaining services.
 fn mounts_that_cannot_be_are_the_tasks_to_tell(stage: &Stage) -> Result<()> {
     let mounts = [
         (
@@ -179,7 +179,7 @@ fn mounts_that_cannot_be_are_the_tasks_to_tell(stage: &Stage) -> Result<()> {
     ];
     for (name, mount, _) in mounts {
         let create = ["service", "create", "--detach", "--restart-condition", "none"];
-        // The second has no image either: what is wrong with the mount is told before it is looked for.
+        // The second service also lacks its image. The mount error is reported before the image is pulled.
         let image = if name == "missing" {
             "busybox"
         } else {

@@ -176,7 +176,7 @@ fn generic_resources_and_limits(stage: &Stage) -> Result<()> {
         "late",
         "no suitable node (scheduling constraints not satisfied on 2 nodes; insufficient resources on 1 node)",
     )?;
-    // What the first gives back, the second is given.
+    // The second service gets the resources that the first releases.
     stage.remove(&["gpu"])?;
     swarm::wait_for_replicas(stage.node(1), "late", "1/1", PATIENCE)?;
     stage.remove(&["late"])
@@ -249,7 +249,7 @@ fn binpack_fills_a_node_up(stage: &Stage) -> Result<()> {
     stage.remove(&["packed"])
 }
 
-/// Drain stands for a node that is yet to join.
+/// A drained node stands in for a node that has not joined yet.
 fn a_service_is_spread_anew(stage: &Stage) -> Result<()> {
     let availability =
         |word: &str| stage.docker(&["node", "update", "--availability", word, stage.node(3).name()]);

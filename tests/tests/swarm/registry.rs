@@ -62,7 +62,7 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
     let pinned = stage.docker(&image)?;
     ensure!(pinned.starts_with(&format!("{one}@sha256:")), "{pinned}");
 
-    // Who brings none is told what the registry said.
+    // Without credentials, the user sees the registry's error.
     let poor = [
         "poor",
         "--no-resolve-image",
@@ -78,7 +78,7 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
         Ok(Some(()))
     })?;
 
-    // An update that brings none keeps those that the service has; the image is new to all nodes.
+    // An update without credentials keeps those of the service. The image is new to all nodes.
     let update = [
         "service",
         "update",
@@ -110,7 +110,7 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Neither in an answer nor in a log: not the password, nor the header that carried it.
+/// Checks that no response and no log contains the password or the header that carried it.
 fn are_told_to_nobody(stage: &Stage) -> Result<()> {
     let secret = |text: &str| {
         [RIGHT, PASSWORD, HEADER]

@@ -140,7 +140,7 @@ fn secrets_and_configs_are_files_in_memory(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// What a container reads does not hang on the agent, nor on what the agent remembers.
+/// The files that a container reads must not depend on the agent or its memory.
 fn an_agent_comes_back(stage: &Stage, task: &TaskContainer) -> Result<()> {
     let node = stage.node(task.node);
     let read = ["exec", &task.id, "cat", "/run/secrets/password"];

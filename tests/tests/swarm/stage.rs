@@ -27,12 +27,12 @@ impl Stage {
         self.cluster.node(number)
     }
 
-    /// `docker ARGUMENTS` on the first node; its output.
+    /// Runs `docker ARGUMENTS` on the first node, and returns its output.
     pub fn docker(&self, arguments: &[&str]) -> Result<String> {
         self.node(1).docker_ok(arguments)
     }
 
-    /// `docker ARGUMENTS` on the first node, which must fail; its error.
+    /// Runs `docker ARGUMENTS` on the first node, which must fail. Returns the error.
     pub fn refused(&self, arguments: &[&str]) -> Result<String> {
         self.node(1).docker(arguments)?.refused()
     }
@@ -47,7 +47,7 @@ impl Stage {
         swarm::remove(&self.cluster, services)
     }
 
-    /// After a test that failed: every node alive and active, and no service.
+    /// Resets the swarm after a failed test: every node is alive and active, and no service exists.
     pub fn mend(&self) -> Result<()> {
         for node in &self.cluster.nodes {
             if !node.is_alive() {

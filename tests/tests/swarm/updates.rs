@@ -75,7 +75,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
         state == "paused" && message.contains(paused),
         "{state}: {message}"
     );
-    // The next update takes it up again, whatever is wrong with it now.
+    // The next update resumes the service, whatever is wrong with it now.
     stage.docker(&[
         "service",
         "update",
@@ -88,7 +88,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
         "web",
     ])?;
     wait_for_status(stage, "web", "completed")?;
-    // The CLI follows the way back, too, and takes its end for success.
+    // The CLI also follows the rollback, and treats its completion as success.
     let text = stage.docker(&[
         "service",
         "update",
@@ -147,7 +147,7 @@ fn a_rollback_and_a_forced_update(stage: &Stage) -> Result<()> {
         new.len() == 3 && new.iter().all(|task| !old.contains(task)),
         "{old:?} {new:?}"
     );
-    // What no container can see replaces none.
+    // A change that no container can see replaces no task.
     stage.docker(&[
         "service",
         "update",
@@ -258,7 +258,7 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
         PATIENCE,
         || Ok((found()?.len() == 1).then_some(())),
     )?;
-    // What falls ill fails, and another takes its place, which is not well by itself.
+    // An unhealthy task fails and is replaced. The replacement does not become healthy by itself.
     stage
         .node(first.node)
         .docker_ok(&["exec", &first.id, "rm", "/tmp/well"])?;

@@ -29,7 +29,7 @@ fn a_certificate_is_ordered(stage: &Stage) -> Result<()> {
     })
     .with_context(|| server.log())?;
     println!("    ordered, and on all nodes after {took:.1?}");
-    // Its order has ended, and is not shown any more.
+    // The order has ended, and is no longer listed.
     until("the end of the order", PATIENCE, || {
         let listed = stage
             .node(2)
@@ -71,7 +71,7 @@ fn an_order_outlives_its_leader(stage: &Stage) -> Result<()> {
     stage.wait_until_settled()
 }
 
-/// Has the swarm order a certificate at a server that looks for the proof through one node.
+/// Makes the swarm order a certificate from a server that validates the challenge through one node.
 fn begin(stage: &Stage, names_lead_to: usize) -> Result<AcmeServer> {
     let client = &stage.cluster.client;
     let place = Place {

@@ -31,10 +31,10 @@ pub const TESTS: &[Test<Stage>] = &[
 const INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes every host, as an address is one.
+/// The rule matches every host, because the requests use an IP address as their host.
 const LABELS: &[&str] = &["skep.http.port=80", "skep.http.routers.web.rule=PathPrefix(`/`)"];
 
-/// Asks a hundred times a second through the second node while `change` goes on; the answers.
+/// Sends a hundred requests per second through the second node while `change` runs. Returns the replies.
 fn under_load(stage: &Stage, change: impl FnOnce() -> Result<()>) -> Result<Vec<Reply>> {
     let url = format!("http://{}/sleep/50", stage.node(2).address());
     if !stage
@@ -96,7 +96,7 @@ fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
         "skep.http.middlewares.few.ratelimit.burst=3",
     ];
     stage.create("login", 1, &labels, &[])?;
-    // The route of `web` takes every host until this one is there.
+    // The route of `web` matches every host until this route exists.
     stage.wait_for("http://ready.example.com/", 401)?;
     let mut passed = 0;
     for number in 0..18 {
@@ -164,8 +164,7 @@ fn its_own_update_fails_no_request(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// From another service to the gateway and back, by the commands of `docs/gateway.md`. With its ports, a service gets new tasks, so
-/// nobody answers until the first of them runs.
+/// Moves the ports from another service to the gateway and back, with the commands in `docs/gateway.md`. A change of ports replaces a service's tasks, so nothing responds until the first new task runs.
 fn the_ports_change_hands(stage: &Stage) -> Result<()> {
     let skep = |arguments: &[&str]| stage.node(1).skep(&[&["gateway"], arguments].concat());
     let update = |change: &str, port: &str| {
@@ -204,7 +203,7 @@ fn the_ports_change_hands(stage: &Stage) -> Result<()> {
     skep(&["on"]).map(drop)
 }
 
-/// It works by what it heard last, and hears of changes again when the agent is back.
+/// The gateway keeps its last configuration, and receives changes again when the agent is back.
 fn it_goes_on_without_the_agent(stage: &Stage) -> Result<()> {
     let replies = under_load(stage, || {
         for node in &stage.cluster.nodes {

@@ -113,7 +113,7 @@ fn changes_have_limits(stage: &Stage, writer: &Browser<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Somebody who has opened a link.
+/// A client that has opened a dashboard link.
 struct Browser<'a> {
     node: &'a Node,
     session: String,
@@ -142,7 +142,7 @@ impl Browser<'_> {
         self.curl(path, &[])
     }
 
-    /// As the page does it: with the specification that it was shown.
+    /// Scales as the dashboard does, with the spec that it was shown.
     fn scale(&self, service: &Value, replicas: u64) -> Result<(u16, String)> {
         let mut spec = service["Spec"].clone();
         spec["Mode"]["Replicated"]["Replicas"] = json!(replicas);

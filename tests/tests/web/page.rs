@@ -22,7 +22,7 @@ fn a_browser_scales_a_service(stage: &Stage) -> Result<()> {
     stage.remove(&["shop"])
 }
 
-/// By the link of another manager than the one that switched the page on.
+/// Uses the link of another manager than the one that enabled the dashboard.
 fn click(stage: &Stage) -> Result<()> {
     let link = stage.node(2).skep(&["ui", "--allow-changes"])?;
     let link = link.split_whitespace().next().unwrap_or_default();

@@ -61,7 +61,7 @@ fn each_node_counts_requests(stage: &Stage) -> Result<()> {
     for _ in 0..5 {
         stage.ask(2, "http://second.example.com/", &[])?;
     }
-    // Each node passes connections on to the gateways of all.
+    // Each node forwards connections to the gateways of all nodes.
     until("the counters", PATIENCE, || {
         let mut requests = 0;
         for node in &stage.cluster.nodes {
@@ -107,7 +107,7 @@ fn a_task_sees_the_client(stage: &Stage) -> Result<()> {
 }
 
 fn only_what_labels_name_is_public(stage: &Stage) -> Result<()> {
-    // Without traefik.enable, with a middleware that is not there, and on an entry point for the inside.
+    // The routes lack traefik.enable, use a missing middleware, or are on an internal entry point.
     let silent = [
         "traefik.http.routers.silent.rule=Host(`silent.example.com`)",
         "traefik.http.services.silent.loadbalancer.server.port=80",

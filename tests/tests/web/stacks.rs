@@ -91,7 +91,7 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
     Ok(files)
 }
 
-/// Asks through each of `nodes` in turn. The first node is the one that was told of the stack.
+/// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was deployed.
 fn check(stage: &Stage, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));

@@ -16,7 +16,7 @@ pub struct Stage {
     pub cluster: Cluster,
 }
 
-/// What a browser gets.
+/// The response that a browser gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     pub status: u16,
@@ -51,7 +51,7 @@ impl Stage {
         self.cluster.node(number)
     }
 
-    /// `docker ARGUMENTS` on the first node; its output.
+    /// Runs `docker ARGUMENTS` on the first node, and returns its output.
     pub fn docker(&self, arguments: &[&str]) -> Result<String> {
         self.node(1).docker_ok(arguments)
     }
@@ -89,7 +89,7 @@ impl Stage {
         self.docker(&[&["service", "rm"], services].concat()).map(drop)
     }
 
-    /// A request to the address of a node, whatever host the URL names.
+    /// Sends a request to the address of a node, whatever host the URL names.
     pub fn ask(&self, node: usize, url: &str, options: &[&str]) -> Result<Page> {
         let to = format!("::{}:", self.node(node).address());
         let curl = ["curl", "-s", "-k", "-i", "--max-time", "10", "--connect-to", &to];
@@ -104,7 +104,7 @@ impl Stage {
         })
     }
 
-    /// Asks through every node until all answer with this status; the last page.
+    /// Polls through every node until all respond with this status. Returns the last response.
     pub fn wait_for(&self, url: &str, status: u16) -> Result<Page> {
         // Each request may reach any gateway, so three answers do not show that all gateways know a change.
         self.node(1).wait_until_all_applied()?;
@@ -149,7 +149,7 @@ impl Stage {
         parts.join("\n")
     }
 
-    /// After a test that failed: only the gateway is left.
+    /// Resets the swarm after a failed test, so that only the gateway is left.
     pub fn mend(&self) -> Result<()> {
         let services = self.docker(&["service", "ls", "--format", "{{.Name}}"])?;
         let services = services.split_whitespace().filter(|name| *name != "skep-gateway");

@@ -10,10 +10,10 @@ use crate::{build_agent, build_ebpf};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Agent {
-    /// A debug build of the agent: the figures say little.
+    /// Uses a debug build of the agent. The results are then not representative.
     #[arg(long)]
     debug: bool,
-    /// This agent instead of a build of these sources.
+    /// Uses this agent binary instead of building one.
     #[arg(long, conflicts_with = "debug")]
     agent: Option<PathBuf>,
     /// Only checks that the benchmark works, at the smallest size and with a debug build.
@@ -23,7 +23,7 @@ pub struct Agent {
 
 impl Agent {
     /// # Errors
-    /// When the build fails.
+    /// Fails if the build fails.
     pub fn binary(&self) -> Result<PathBuf> {
         match &self.agent {
             Some(agent) => Ok(std::path::absolute(agent)?),
@@ -35,7 +35,7 @@ impl Agent {
     }
 }
 
-/// The first line of a report.
+/// Formats the first line of a report.
 impl fmt::Display for Agent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.agent {

@@ -1,12 +1,11 @@
-//! Keeps processors from falling asleep. On a virtual machine, waking a processor takes longer than sending a packet between
-//! containers, and the wake-up time varies a lot.
+//! Keeps CPUs from entering idle states. On a virtual machine, waking a CPU takes longer than sending a packet between containers, and the wake-up time varies a lot.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// One process for each processor, which does nothing whenever nobody else has anything to do there.
+/// One busy process per CPU, at idle priority, so that it runs only when the CPU has nothing else to do.
 pub struct Awake(Vec<Child>);
 
 impl Awake {
@@ -30,7 +29,7 @@ impl Drop for Awake {
     fn drop(&mut self) {
         for child in &mut self.0 {
             if let Err(error) = child.kill().and_then(|()| child.wait()) {
-                eprintln!("end what keeps a processor awake: {error}");
+                eprintln!("cannot stop a keep-awake process: {error}");
             }
         }
     }

@@ -8,19 +8,19 @@ use super::{control, data, gateway, ingress, net, scale, small};
 
 #[derive(Subcommand)]
 pub enum Benchmark {
-    /// Kills holders of an ingress address, beside keepalived.
+    /// Kills the active node of a floating IP, and compares the failover with keepalived.
     Ingress(ingress::Options),
-    /// What the control plane takes for what users do, beside Docker's own Swarm mode.
+    /// Compares the control plane's speed in common operations with Docker Swarm mode.
     Control(control::Options),
     /// Compares the HTTP gateway's CPU time and memory with HAProxy, nginx, Caddy and Traefik.
     Gateway(gateway::Options),
-    /// What the way between two containers costs, beside Docker's own overlay and the kernel's bridge and VXLAN.
+    /// Compares the cost of container-to-container traffic with Docker's overlay, and with the kernel's bridge and VXLAN.
     Net(net::Options),
-    /// How long a service is silent while its data moves, and how much is sent, beside two passes of rsync.
+    /// Compares the downtime and the bytes sent in a volume move with two passes of rsync.
     Data(data::Options),
-    /// Three managers with up to thousands of light nodes: speed, CPU time, memory and bytes.
+    /// Measures speed, CPU time, memory and traffic of three managers with up to thousands of simulated nodes.
     Scale(scale::Options),
-    /// The memory and the idle CPU time of 12 real nodes with 30 stacks, beside Docker's own Swarm mode.
+    /// Compares the memory and idle CPU time of 12 real nodes with 30 stacks with Docker Swarm mode.
     Small(Agent),
 }
 

@@ -25,10 +25,10 @@ use crate::step;
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// How often everything is measured, on each side in turn.
+    /// The number of rounds. Each round measures Swarm and Skep in turn.
     #[arg(long, default_value_t = 5, default_value_if("smoke", "true", "1"))]
     rounds: usize,
-    /// These figures instead of all; any part of a name. Without it, a smoke run skips those that are slow at any size.
+    /// Measures only the metrics whose name contains this text. Without it, a smoke run skips the metrics that are slow at any size.
     #[arg(long = "only")]
     only: Vec<String>,
     /// How many seconds the CPU is overloaded.
@@ -38,7 +38,7 @@ pub struct Options {
     agent: Agent,
 }
 
-/// Measures, prints a table, and writes target/bench/control.json, also after an error.
+/// Runs the measurements, prints a table, and writes target/bench/control.json. The results are written even after an error.
 pub fn run(options: &Options) -> Result<()> {
     need_root("measuring")?;
     let wanted = |figure: &&Figure| {
@@ -80,7 +80,7 @@ fn measure(rounds: usize, figures: &[&Figure], sides: [&Side; 2], rows: &mut Vec
             }
             let [swarm, skep] = match figure.measure {
                 Measure::Both(measure) => [Some(measure(sides[0])?), Some(measure(sides[1])?)],
-                // The floor is Docker's alone, on the same machine at the same time.
+                // The baseline uses plain Docker, on the same machine and at the same time.
                 Measure::Floor(measure) => [None, Some(measure(sides[1])?)],
             };
             let row = Row {

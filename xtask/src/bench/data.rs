@@ -1,8 +1,6 @@
-//! `cargo xtask bench data`: moves a folder between two nodes, and measures the service's silence and the bytes of the last pass. Two
-//! passes of rsync copy the same folder in the same run. Then `data/replication.rs` measures a copy of the folder.
+//! `cargo xtask bench data`: moves a directory between two nodes, and measures the service's downtime and the bytes of the last pass. For comparison, two passes of rsync copy the same directory in the same run. Then `data/replication.rs` measures asynchronous replication of the directory.
 //!
-//! After the first pass, 1 % of the folder's 8 KiB pages change at random. The last pass has to find and to send all of these changes
-//! while the service is stopped.
+//! After the first pass, 1 % of the directory's 8 KiB pages change at random. The last pass has to find and send all of these changes while the service is stopped.
 
 mod folder;
 mod replication;
@@ -21,7 +19,7 @@ use crate::step;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// The service notes when it starts and ends. After SIGTERM, it waits for the file `go`.
+/// The service's shell script. It logs its start and stop times. After SIGTERM, it waits for the file `go`.
 const PROGRAM: &str = "now() { adjtimex | awk '/tv_sec/ { s = $2 } /tv_usec/ { printf \"%s.%06d\\n\", s, $2 }'; }
 trap 'until [ -e /db/go ]; do sleep 0.05; done; now >> /db/times; exit' TERM; now >> /db/times; sleep 1000000 & wait";
 
@@ -34,17 +32,17 @@ pub struct Options {
     /// The file systems to measure on.
     #[arg(long = "file-system", default_values = ["ext4", "xfs"], default_value_if("smoke", "true", "xfs"))]
     file_systems: Vec<String>,
-    /// The seconds between two copies.
+    /// The replication interval in seconds.
     #[arg(long, default_value_t = 60, default_value_if("smoke", "true", "1"))]
     every: u64,
-    /// Leaves rsync out.
+    /// Skips the comparison with rsync.
     #[arg(long)]
     alone: bool,
     #[command(flatten)]
     agent: Agent,
 }
 
-/// The figures of one way to copy. Times are in seconds.
+/// The results of one copy method. Times are in seconds.
 struct Figures {
     first_pass: f64,
     silence: f64,
@@ -154,7 +152,7 @@ fn with_rsync(source: &Node, target: &Node, megabytes: u64) -> Result<Figures> {
     })
 }
 
-/// Also returns the silence of a restart without a move, in seconds.
+/// Also returns the downtime of a restart without a move, in seconds.
 fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f64)> {
     let create = format!(
         "service create --quiet --detach --no-resolve-image --name db --stop-grace-period 30m --mount type=bind,src={FOLDER},dst=/db \
@@ -191,7 +189,7 @@ fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f
     Ok((figures, restart))
 }
 
-/// Returns the bytes that the move has sent until then, and the time of waiting.
+/// Waits until the move reaches `phase`. Returns the bytes sent so far and the time spent waiting.
 fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
     let (row, took) = wait::every(PAUSE, phase, PATIENCE, || {
         let mut rows: Vec<Value> = serde_json::from_str(&node.skep(&["volume", "moves", "-o", "json"])?)?;
@@ -203,7 +201,7 @@ fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
     Ok((row["sent_bytes"].as_u64().context("no sent_bytes")?, took))
 }
 
-/// Waits for the service's start with this number (from 1), and returns the seconds since the end before it.
+/// Waits for the service's `start`-th start (counted from 1), and returns the seconds since the preceding stop.
 fn silence_before_start(node: &Node, start: usize) -> Result<f64> {
     let (silence, _) = wait::every(PAUSE, "a start of the service", START_TIMEOUT, || {
         let text = sh(node, &format!("cat {FOLDER}/times"))?.stdout;

@@ -27,16 +27,16 @@ use crate::step;
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// How often everything is measured, with each proxy in turn.
+    /// The number of rounds. Each round measures every proxy in turn.
     #[arg(long, default_value_t = 6, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long each figure is measured each time.
+    /// The duration of each measurement.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
-    /// These figures instead of all; any piece of a figure's name.
+    /// Measures only the figures whose names contain this text.
     #[arg(long = "only")]
     only: Vec<String>,
-    /// Leaves the peers out, to look closer at the gateway.
+    /// Measures only the gateway, without the other proxies.
     #[arg(long)]
     alone: bool,
     #[command(flatten)]
@@ -104,7 +104,7 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut 
         rows.extend(step::timed("memory", || memory::measure(places, count))?);
     }
     let wants_latency = options.wants(report::P50) || options.wants(report::P99);
-    // Half load is half of what the first work shows.
+    // Half load is derived from the throughput of the first workload.
     let wanted = |work: &&Work| options.wants(work.name) || wants_latency && work.name == work::KEPT;
     let works: Vec<&Work> = work::ALL.iter().filter(wanted).collect();
     let _awake = (!smoke).then(|| Awake::start(&testbox::build()?)).transpose()?;
@@ -134,7 +134,7 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut 
     Ok(())
 }
 
-/// Half of what the slowest one answers when it has as much to do as it can, each second.
+/// Returns half of the slowest proxy's maximum throughput, in requests per second.
 fn half_load(rates: &[Vec<f64>]) -> f64 {
     let medians = rates.iter().filter_map(|rates| median(rates));
     medians.map(|rate| rate.value / 2.0).fold(f64::MAX, f64::min)

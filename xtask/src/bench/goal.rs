@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::statistics::Median;
 
 /// The note below tables of ratios.
-pub const MEDIANS: &str = "Medians; a ratio is the median of those of each round, with the interval in which the true one lies by 95 %.";
+pub const MEDIANS: &str =
+    "Values are medians. A ratio is the median of the per-round ratios, with its 95 % confidence interval.";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
@@ -20,7 +21,7 @@ pub fn describe(bound: Bound) -> String {
     }
 }
 
-/// Where the interval holds both, nothing can be said yet.
+/// Returns whether the goal is met. The verdict is `open` if the confidence interval straddles the bound.
 pub fn verdict(bound: Option<Bound>, ratio: Option<Median>) -> &'static str {
     let Some((bound, ratio)) = bound.zip(ratio) else {
         return "-";
@@ -40,7 +41,7 @@ pub fn interval(median: Median) -> Value {
     json!({"median": median.value, "low": median.low, "high": median.high})
 }
 
-/// A ratio with its interval.
+/// Formats a ratio with its confidence interval.
 pub fn spread(ratio: Option<Median>) -> String {
     let words = |Median { value, low, high }| format!("{value:.2} ({low:.2} to {high:.2})");
     ratio.map_or_else(|| "-".to_string(), words)
@@ -52,7 +53,7 @@ pub fn judged(bound: Option<Bound>, ratio: Option<Median>) -> String {
     format!("{goal}|{}", verdict(bound, ratio))
 }
 
-/// Three digits that mean something.
+/// Formats a median with three significant digits.
 pub fn cell(median: Option<Median>) -> String {
     match median.map(|median| median.value) {
         None => "-".to_string(),

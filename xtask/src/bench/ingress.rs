@@ -1,5 +1,4 @@
-//! `cargo xtask bench ingress`: repeatedly kills the node that holds an ingress address, alternating between Skep and keepalived.
-//! Measures how long the address does not answer, and which connections are lost.
+//! `cargo xtask bench ingress`: repeatedly kills the node that holds a floating IP, alternating between Skep and keepalived. Measures how long the address is unreachable, and which connections are lost.
 
 mod keepalived;
 mod marks;
@@ -24,21 +23,21 @@ use crate::step;
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Kills in each variant, and of keepalived in each round of variants.
+    /// The number of kills per variant. keepalived is killed once in each round of variants.
     #[arg(long, default_value_t = 100, default_value_if("smoke", "true", "1"))]
     kills: usize,
-    /// These variants instead of all.
+    /// Runs only these variants.
     #[arg(long = "variant", value_enum, default_value_if("smoke", "true", "plain"))]
     variants: Vec<Variant>,
     #[command(flatten)]
     agent: Agent,
-    /// Seconds of stress-ng without a kill; 0 leaves out all that is measured under stress.
+    /// Seconds of stress-ng without a kill. 0 skips all measurements under stress.
     #[arg(long, default_value_t = 60, default_value_if("smoke", "true", "0"))]
     stress: u64,
     /// Kills under stress-ng.
     #[arg(long, default_value_t = 3)]
     stress_kills: usize,
-    /// Leaves keepalived out.
+    /// Skips the comparison with keepalived.
     #[arg(long)]
     alone: bool,
 }
@@ -85,7 +84,7 @@ fn measure(
             let kill = swarm.kill(*variant, victim)?;
             swarm.revive(victim)?;
             let mut new = vec![Row::of_skep(&kill)];
-            // In turn, and as often as each variant.
+            // Interleave keepalived, with as many kills as each variant.
             if let Some(keepalived) = keepalived.as_mut().filter(|_| place == 0) {
                 new.extend(keepalived.kill_holders()?.iter().map(Row::of_keepalived));
             }

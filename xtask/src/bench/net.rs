@@ -33,16 +33,16 @@ const QUICK_MS: u64 = 150;
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// How often everything is measured, on each side in turn.
+    /// The number of rounds. Each round measures every setup in turn.
     #[arg(long, default_value_t = 10, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long each figure is measured each time.
+    /// The duration of each measurement.
     #[arg(long, default_value_t = 1000, default_value_if("smoke", "true", "20"), value_parser = clap::value_parser!(u64).range(20..=60_000))]
     ms: u64,
-    /// Every figure within a few minutes; they say less.
+    /// Measures everything within a few minutes, with less precision.
     #[arg(long, conflicts_with_all = ["rounds", "ms", "smoke"])]
     quick: bool,
-    /// These parts instead of all; any piece of a part's name.
+    /// Runs only the parts whose names contain this text.
     #[arg(long = "only")]
     only: Vec<String>,
     #[command(flatten)]
@@ -54,7 +54,7 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|piece| part.contains(piece))
     }
 
-    /// A piece that names nothing is a mistake, also beside one that does.
+    /// Rejects an `--only` pattern that matches no part, even if another pattern does.
     fn check(&self) -> Result<()> {
         let contests = contest::ALL.iter().map(|contest| contest.name);
         let parts: Vec<&str> = contests
@@ -106,12 +106,14 @@ fn measure(
     measured: &mut Measured,
 ) -> Result<()> {
     let smoke = options.agent.smoke;
-    // First, while nothing else runs.
+    // Run these first, while nothing else is running.
     if options.wants(programs::NAME) {
         measured.programs = step::timed("run the programs by themselves", || programs::run(smoke))?;
     }
     if options.wants(watching::NAME) {
-        measured.watching = step::timed("run them while somebody watches", || watching::run(smoke))?;
+        measured.watching = step::timed("run the programs with a reader of `skep flows`", || {
+            watching::run(smoke)
+        })?;
     }
     if contests.is_empty() && !options.wants(alone::NAME) {
         return Ok(());
@@ -154,7 +156,7 @@ fn measure(
     Ok(())
 }
 
-/// All sides in turn within a moment: what else the machine does hits them alike.
+/// Runs one round of a comparison. Each workload runs on all candidates in quick succession, so background load affects them equally.
 fn compete(
     round: u32,
     contest: &Contest,
@@ -182,7 +184,7 @@ fn compete(
         }
         Ok(())
     };
-    // Each side is the first one as often as the other.
+    // Alternate whether the watched or the unwatched candidate runs first.
     let is_even = round.is_multiple_of(2);
     for watched in [!is_even, is_even] {
         if !contest.sides.iter().any(|side| side.is_watched == watched) {

@@ -23,7 +23,7 @@ impl Report {
         Report { paragraphs, files }
     }
 
-    /// Writes the files, and returns their paths. A smoke run has its own folder, so it overwrites no real results.
+    /// Writes the files, and returns their paths. A smoke run has its own directory, so it overwrites no real results.
     pub fn write(&self, smoke: bool) -> Result<Vec<PathBuf>> {
         let directory = skep_tests::target_dir().join(if smoke { "bench/smoke" } else { "bench" });
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;

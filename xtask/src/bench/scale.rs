@@ -1,5 +1,4 @@
-//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of light nodes. The program in `tests/scale` does the
-//! measuring. This file runs that program once for each size, and lays out the figures beside their goals. See `docs/scale.md`.
+//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of lightweight nodes. The program in `tests/scale` takes the measurements. This file runs that program once for each size, and prints the results beside their goals. See `docs/scale.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use super::report::{Report, table};
 use super::statistics::Median;
 use crate::step;
 
-/// The goals hold for a swarm of this many nodes.
+/// The goals apply to a swarm of this many nodes.
 const NODES_OF_GOALS: u32 = 1000;
 const UPDATES_PER_S: u32 = 50;
 
@@ -37,7 +36,7 @@ pub struct Options {
     /// Lets all processes use all cores. By default, the managers get one half of the cores and the nodes get the other half.
     #[arg(long)]
     unpinned: bool,
-    /// This build of `skep-scale` instead of a release build of these sources.
+    /// Runs this build of `skep-scale` instead of a release build of these sources.
     #[arg(long)]
     program: Option<PathBuf>,
     /// Only checks that the benchmark works, at the smallest size and with a debug build.
@@ -45,7 +44,7 @@ pub struct Options {
     smoke: bool,
 }
 
-/// One line of the table: a figure of a run, which may be divided by a second figure. Figures are named by JSON pointers.
+/// One row of the table: a value from a run's results, optionally divided by a second value. Values are addressed by JSON pointers.
 struct Row {
     name: &'static str,
     figure: &'static str,

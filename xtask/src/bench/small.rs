@@ -20,9 +20,9 @@ struct Size {
     nodes: usize,
     managers: usize,
     stacks: usize,
-    /// The work of the deployment is over after this time.
+    /// How long to wait for the deployment's load to subside.
     settle: Duration,
-    /// How long the swarm is left alone. The agent returns its unused memory once a minute.
+    /// How long the idle swarm is measured. The agent releases its unused memory once a minute.
     idle: Duration,
 }
 
@@ -95,7 +95,11 @@ fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
             .iter()
             .any(|[name, _, role]| name == node.name() && role == "Leader")
     };
-    let leader = cluster.nodes.iter().find(leads).context("no manager leads")?;
+    let leader = cluster
+        .nodes
+        .iter()
+        .find(leads)
+        .context("no manager is the leader")?;
     let watched = [("leader", leader), ("worker", cluster.node(size.nodes))];
     let mut rows: Vec<Value> = watched
         .iter()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What is told of a row of measurements, in their unit.
+/// Summary statistics of a series of measurements, in their unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Summary {
     pub count: usize,
@@ -11,8 +11,7 @@ pub struct Summary {
     pub max: f64,
 }
 
-/// None of nothing. Nearest rank: every figure is one that was measured, and p99 of fewer than a hundred
-/// is the largest.
+/// Returns `None` for an empty slice. Uses the nearest-rank method: every percentile is a measured value, and p99 of fewer than a hundred values is the maximum.
 pub fn summarize(values: &[f64]) -> Option<Summary> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -25,13 +24,13 @@ pub fn summarize(values: &[f64]) -> Option<Summary> {
     })
 }
 
-/// The smallest value that at least `percent` of all do not exceed.
+/// Returns the smallest value that is at least as large as `percent` percent of all values.
 fn nearest_rank(sorted: &[f64], percent: usize) -> f64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted[rank - 1]
 }
 
-/// The median, and the interval in which the median of what the values were drawn from lies with 95 % certainty.
+/// The sample median, with the 95 % confidence interval of the population median.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Median {
     pub value: f64,
@@ -39,8 +38,7 @@ pub struct Median {
     pub high: f64,
 }
 
-/// None of nothing. By the values' order alone, so that nothing is assumed of their distribution; of fewer than six the interval
-/// is all there is.
+/// Returns `None` for an empty slice. The interval is based on order statistics, so it assumes no distribution. With fewer than six values, it spans all of them.
 pub fn median(values: &[f64]) -> Option<Median> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -54,8 +52,7 @@ pub fn median(values: &[f64]) -> Option<Median> {
     })
 }
 
-/// How many values may be left out on either side: the most heads that come with a chance of 2.5 %, or of fewer, in so many tosses
-/// of a coin; and none where even no head at all is likelier.
+/// Returns how many values the interval may exclude at each end. This is the largest k with P(X <= k) <= 2.5 % for X ~ Binomial(`count`, 0.5), or 0 if there is no such k.
 fn outside(count: usize) -> usize {
     let mut chance = 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX));
     let mut sum = chance;
@@ -70,7 +67,7 @@ fn outside(count: usize) -> usize {
     }
 }
 
-/// How long the rest takes if it goes on like this.
+/// Estimates the remaining time from the progress so far.
 pub fn remaining(done: usize, total: usize, elapsed: Duration) -> Option<Duration> {
     let done_parts = u32::try_from(done).ok().filter(|parts| *parts > 0)?;
     let left = u32::try_from(total.saturating_sub(done)).ok()?;

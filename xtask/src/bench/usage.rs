@@ -13,7 +13,7 @@ fn read(process: Process, file: &str) -> Result<String> {
     fs::read_to_string(&path).with_context(|| format!("read {path}"))
 }
 
-/// The seconds that the process and its ended children have run (proc_pid_stat(5), fields 14 to 17).
+/// The CPU time in seconds of the process and its exited children (proc_pid_stat(5), fields 14 to 17).
 pub fn cpu_s(process: Process) -> Result<f64> {
     let text = read(process, "stat")?;
     // The program's name may contain spaces.
@@ -38,7 +38,7 @@ pub fn cpu_with_children_s(process: Process) -> Result<f64> {
     Ok(total)
 }
 
-/// One figure of smaps_rollup in KiB, such as `Pss` or `Rss`.
+/// Reads one field of smaps_rollup in KiB, such as `Pss` or `Rss`.
 pub fn memory_kib(process: Process, figure: &str) -> Result<f64> {
     let text = read(process, "smaps_rollup")?;
     let line = text

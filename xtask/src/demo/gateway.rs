@@ -15,12 +15,12 @@ use super::stage::{PATIENCE, Stage};
 
 const ADDRESS: &str = "192.168.50.100";
 const HOST: &str = "shop.example.com";
-/// Downloads and WebSocket sessions under way when the node dies, so many of each.
+/// The number of downloads, and of WebSocket sessions, that are open when the node dies.
 const SESSIONS: usize = 12;
 const WATCHED: Duration = Duration::from_secs(12);
 const BEFORE_KILL: Duration = Duration::from_secs(3);
 
-/// Shows all points.
+/// Runs all steps.
 pub fn show(stage: &Stage<'_>) -> Result<()> {
     stage.explain_skep(stage.cluster.node(1));
     stage.point("1. A swarm of three managers", || points::swarm_of_three(stage))?;
@@ -74,14 +74,14 @@ fn switch_on(stage: &Stage<'_>) -> Result<String> {
     stage.skep(node, &["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
     for node in &stage.cluster.nodes {
         let url = format!("http://{HOST}/");
-        let (answer, _) = until("an answer", PATIENCE, || Ok(fetch(stage, node, &url, &[]).ok()))?;
+        let (answer, _) = until("a response", PATIENCE, || Ok(fetch(stage, node, &url, &[]).ok()))?;
         stage.client_line(&format!("curl {url}        # through {}", node.name()));
         println!("{}", answer.trim());
     }
     Ok("every node serves the page".to_string())
 }
 
-/// A page through one node, whatever host the URL names.
+/// Fetches a URL through `node`, regardless of the URL's host.
 fn fetch(stage: &Stage<'_>, node: &Node, url: &str, options: &[&str]) -> Result<String> {
     let to = format!("::{}:", node.address());
     let curl = [
@@ -104,7 +104,7 @@ fn fetch(stage: &Stage<'_>, node: &Node, url: &str, options: &[&str]) -> Result<
 fn order(stage: &Stage<'_>) -> Result<String> {
     let (node, client) = (stage.cluster.node(1), &stage.cluster.client);
     println!(
-        "\nThe client runs Let's Encrypt's test server. It looks for the proof through node2, as the real one would."
+        "\nThe client runs Let's Encrypt's test server. It validates the challenge through node2, as the real one would."
     );
     let place = Place {
         address: client.address(),
@@ -148,7 +148,7 @@ fn order(stage: &Stage<'_>) -> Result<String> {
 fn update(stage: &Stage<'_>) -> Result<String> {
     let client = &stage.cluster.client;
     let url = format!("http://{ADDRESS}/sleep/50");
-    until("answers through the address", PATIENCE, || {
+    until("responses through the floating IP", PATIENCE, || {
         Ok(client_asks(stage)?.then_some(()))
     })?;
     // The load is stopped when the update is complete.
@@ -199,7 +199,7 @@ fn kill(stage: &Stage<'_>) -> Result<String> {
     );
     victim.kill_now()?;
     let sizes = downloads.into_iter().map(size).collect::<Result<Vec<u64>>>()?;
-    // Those that ended had a quarter of the time.
+    // The downloads that the kill interrupted ran for only a quarter of the time.
     let whole = sizes.iter().max().copied().unwrap_or_default();
     let alive = sizes.iter().filter(|size| **size > whole / 2).count();
     ensure!(stage.is_smoke || whole > 0, "no download began: {sizes:?}");
@@ -208,14 +208,14 @@ fn kill(stage: &Stage<'_>) -> Result<String> {
     let connected = connected.count();
     ensure!(
         stage.is_smoke || alive + connected > 0,
-        "no connection went on: {websockets:?}"
+        "no connection survived: {websockets:?}"
     );
-    until("answers through the address", PATIENCE, || {
+    until("responses through the floating IP", PATIENCE, || {
         Ok(client_asks(stage)?.then_some(()))
     })?;
     swarm::nodes(stage.cluster.node(1))?;
     Ok(format!(
-        "{alive} of {SESSIONS} downloads and {connected} of {SESSIONS} WebSockets went on; the others were at the gateway of the dead node"
+        "{alive} of {SESSIONS} downloads and {connected} of {SESSIONS} WebSockets survived; the others were at the gateway of the dead node"
     ))
 }
 
@@ -227,7 +227,7 @@ fn client_asks(stage: &Stage<'_>) -> Result<bool> {
     Ok(replies.iter().all(|reply| reply.ok))
 }
 
-/// Bytes that came until the time was over.
+/// Waits for a download to time out, and returns the bytes received.
 fn size(download: Child) -> Result<u64> {
     let output = download.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);

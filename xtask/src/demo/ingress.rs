@@ -1,5 +1,4 @@
-//! The steps of `cargo xtask demo ingress`. The demo adds an ingress address, deploys services, and opens connections. It then kills
-//! the node that holds the address, restarts that node, and moves the address by hand.
+//! The steps of `cargo xtask demo ingress`. The demo adds a floating IP, deploys services, and opens connections. It then kills the active node, restarts that node, and moves the address by hand.
 
 mod sessions;
 
@@ -15,19 +14,21 @@ use super::points;
 use super::stage::{PATIENCE, Stage};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
-/// The service whose tasks are elsewhere, and the one whose only task is on the holder.
+/// The port of `web`, whose tasks avoid the active node. The next port belongs to `doomed`, whose only task runs on the active node.
 const PORT: u16 = 8080;
 const DOOMED_PORT: u16 = 8081;
 const WATCHED: Duration = Duration::from_secs(12);
 const BEFORE_KILL: Duration = Duration::from_secs(3);
 
-/// Shows all points. The killed node is started again, so that three are left.
+/// Runs all steps. The killed node is restarted, so three nodes remain.
 pub fn show(stage: &Stage<'_>) -> Result<()> {
     stage.explain_skep(stage.cluster.node(1));
     stage.point("1. A swarm of three managers", || points::swarm_of_three(stage))?;
     stage.point("2. An address that belongs to the swarm", || add_address(stage))?;
-    stage.point("3. A service whose tasks are not on the holder", || deploy(stage))?;
-    stage.point("4. The holder is killed under three sessions", || {
+    stage.point("3. A service whose tasks are not on the active node", || {
+        deploy(stage)
+    })?;
+    stage.point("4. The active node is killed during three sessions", || {
         kill_holder(stage)
     })?;
     stage.point("5. The node comes back, and the address is moved by hand", || {
@@ -38,12 +39,12 @@ pub fn show(stage: &Stage<'_>) -> Result<()> {
 fn add_address(stage: &Stage<'_>) -> Result<String> {
     let node = stage.cluster.node(1);
     stage.skep(node, &["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
-    let (holder, took) = until("a holder", PATIENCE, || Ok(entry(stage, node)?.holder))?;
+    let (holder, took) = until("an active node", PATIENCE, || Ok(entry(stage, node)?.holder))?;
     stage.skep(node, &["ingress", "ls"])?;
     Ok(format!("{holder} holds it after {:.1} s", took.as_secs_f64()))
 }
 
-/// What `skep ingress ls -o json` says of the address.
+/// The address's entry in the output of `skep ingress ls -o json`.
 struct Entry {
     holder: Option<String>,
     reason: String,
@@ -65,11 +66,11 @@ fn entry(stage: &Stage<'_>, node: &Node) -> Result<Entry> {
     })
 }
 
-/// The node that holds the address now, in the eyes of `asked`.
+/// Returns the active node, as `asked` sees it.
 fn holder<'a>(stage: &Stage<'a>, asked: &Node) -> Result<&'a Node> {
-    let (name, _) = until("a holder", PATIENCE, || Ok(entry(stage, asked)?.holder))?;
+    let (name, _) = until("an active node", PATIENCE, || Ok(entry(stage, asked)?.holder))?;
     let node = stage.cluster.nodes.iter().find(|node| node.name() == name);
-    node.with_context(|| format!("the holder is {name}"))
+    node.with_context(|| format!("the active node is {name}"))
 }
 
 fn deploy(stage: &Stage<'_>) -> Result<String> {
@@ -91,7 +92,7 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
     stage.docker(node, &["service", "ls"])?;
     for port in [PORT, DOOMED_PORT] {
         let url = format!("http://{ADDRESS}:{port}/");
-        let (reply, _) = until("an answer through the address", PATIENCE, || {
+        let (reply, _) = until("a response through the floating IP", PATIENCE, || {
             let replies = stage.cluster.client.get(&url, 1)?;
             Ok(replies.into_iter().find(|reply| reply.ok))
         })?;
@@ -119,7 +120,7 @@ fn create(
         node,
         &[
             "--quiet",
-            // No registry is asked in a demo.
+            // The demo contacts no registry.
             "--no-resolve-image",
             "--name",
             name,
@@ -151,7 +152,7 @@ fn kill_holder(stage: &Stage<'_>) -> Result<String> {
     let mut tasks = swarm::containers(stage.cluster, "web")?;
     ensure!(
         tasks.iter().all(|task| task.node != victim.number()),
-        "web runs on the holder: {tasks:?}"
+        "web runs on the active node: {tasks:?}"
     );
     tasks.push(doomed_task);
     let target = (ADDRESS, PORT);
@@ -170,7 +171,7 @@ fn kill_holder(stage: &Stage<'_>) -> Result<String> {
         victim.name()
     );
     let killed_ms = victim.kill_now()?;
-    let (now, _) = until("another holder", PATIENCE, || {
+    let (now, _) = until("another active node", PATIENCE, || {
         let now = entry(stage, other)?;
         let moved = now.holder.as_deref().is_some_and(|name| name != victim.name());
         Ok(moved.then_some(now))
@@ -184,7 +185,7 @@ fn kill_holder(stage: &Stage<'_>) -> Result<String> {
         sessions::show(title, &session, &tasks, killed_ms);
         ensure!(
             stage.is_smoke || session.ok,
-            "the {title} did not go on: {session:?}"
+            "the {title} did not survive: {session:?}"
         );
         if session.kind != SessionKind::Idle {
             gaps.push(format!("{title} {:.2} s", session.longest_gap_ms as f64 / 1000.0));
@@ -207,7 +208,7 @@ fn other_than<'a>(stage: &Stage<'a>, node: &Node) -> Result<&'a Node> {
     let mut living = stage.cluster.nodes.iter().filter(|other| other.is_alive());
     living
         .find(|other| other.number() != node.number())
-        .context("no other node lives")
+        .context("no other node is alive")
 }
 
 fn move_address(stage: &Stage<'_>) -> Result<String> {
@@ -219,7 +220,7 @@ fn move_address(stage: &Stage<'_>) -> Result<String> {
     let node = other_than(stage, dead)?;
     swarm::wait_for_nodes(node, stage.cluster.nodes.len(), PATIENCE)?;
     let before = holder(stage, node)?;
-    // Not the one that came back: back soon enough it is still the first owner, and would get the address anyhow.
+    // Avoid the restarted node. If it came back quickly, it is still the preferred node and would get the address anyway.
     let mut living = stage
         .cluster
         .nodes
@@ -230,7 +231,7 @@ fn move_address(stage: &Stage<'_>) -> Result<String> {
         .context("no third node")?;
     let answers = sessions::start_answers(stage, (ADDRESS, PORT), stage.observed(WATCHED))?;
     thread::sleep(stage.observed(BEFORE_KILL));
-    // The command ends when that node holds the address.
+    // The command returns once that node holds the address.
     let begin = Instant::now();
     stage.skep(node, &["ingress", "move", &ADDRESS.to_string(), to.name()])?;
     let took = begin.elapsed();

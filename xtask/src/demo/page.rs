@@ -13,11 +13,11 @@ use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, setns};
 use skep_tests::Node;
 
-/// Where managers serve it, if they are told nothing else; the same here if it is free.
+/// The dashboard's default port on managers. The proxy listens on the same port if it is free.
 const PORT: u16 = 2378;
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Switches the page on, and answers a link for a browser of this machine. `pid`: the node's first process.
+/// Enables the dashboard, starts the proxy, and returns a link for a browser on this machine. `pid` is the node's init process.
 pub fn open(node: &Node, pid: i32) -> Result<String> {
     node.skep(&["ui", "on", "--allow-changes"])?;
     let link = node.skep(&["ui", "--allow-changes"])?;
@@ -28,14 +28,14 @@ pub fn open(node: &Node, pid: i32) -> Result<String> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    let mut relay = relay.spawn().context("start the way to the live page")?;
+    let mut relay = relay.spawn().context("start the dashboard proxy")?;
     let mut address = String::new();
     let output = relay.stdout.take().context("no output")?;
     BufReader::new(output).read_line(&mut address)?;
     Ok(format!("https://{}/#{token}", address.trim()))
 }
 
-/// Prints its own address, and passes connections on until the node has ended.
+/// Prints the listen address, and forwards connections until the node exits.
 pub fn relay(pid: i32) -> Result<()> {
     let here = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = here(PORT).or_else(|_| here(0)).context("listen")?;
@@ -52,7 +52,7 @@ pub fn relay(pid: i32) -> Result<()> {
     });
     for client in listener.incoming() {
         let (client, network) = (client?, network.clone());
-        // A connection that fails is the browser's to repeat.
+        // If a connection fails, it is up to the browser to retry.
         std::thread::spawn(move || pass(client, &network).ok());
     }
     Ok(())

@@ -15,7 +15,7 @@ use super::stage::{PATIENCE, Stage};
 /// A hash picks the task for each request. With 20 requests for each task, all six get one.
 const REQUESTS: usize = 120;
 
-/// Shows all points; with `keep` no node dies, since three are to be left.
+/// Runs all steps. With `keep`, no node is killed, because all three must remain.
 pub fn show(stage: &Stage<'_>, keep: bool) -> Result<()> {
     stage.point("1. A swarm of three managers", || swarm_of_three(stage))?;
     stage.point("2. A service with six replicas, published on port 8080", || {
@@ -77,7 +77,7 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
     )?;
     let created = begin.elapsed();
     swarm::wait_for_replicas(node, "web", "6/6", PATIENCE)?;
-    // Any manager answers.
+    // Any manager can serve the request.
     stage.docker(stage.cluster.node(2), &["service", "ls"])?;
     stage.docker(node, &["service", "ps", "web"])?;
     Ok(format!(
@@ -86,7 +86,7 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
     ))
 }
 
-/// Task names of the service by the host name of their container.
+/// Maps each container's host name to its task name.
 fn names(tasks: &[TaskContainer]) -> BTreeMap<String, String> {
     tasks
         .iter()
@@ -98,7 +98,7 @@ fn from_outside(stage: &Stage<'_>) -> Result<String> {
     let tasks = swarm::containers(stage.cluster, "web")?;
     ensure!(
         tasks.len() == 6,
-        "six containers were to run, {} do: {tasks:?}",
+        "expected six containers, found {}: {tasks:?}",
         tasks.len()
     );
     let names = names(&tasks);
@@ -217,7 +217,7 @@ fn kill_node(stage: &Stage<'_>) -> Result<String> {
     println!(
         "\nThe client sends 50 requests a second through node1 and node2 each, and gives up on one after 5 s."
     );
-    // More than are sent until the tasks have moved, however long that takes.
+    // More requests than the client sends until the tasks are rescheduled, however long that takes.
     let enough = 10_000;
     for node in &stage.cluster.nodes[..2] {
         let url = format!("http://{}:8080/", node.address());
@@ -296,7 +296,7 @@ fn remove(stage: &Stage<'_>) -> Result<String> {
     stage.docker(node, &["service", "rm", "web"])?;
     swarm::wait_for_removal(stage.cluster, "web", PATIENCE)?;
     let ((), _) = until("removal of the network", PATIENCE, || {
-        // Its last endpoints go with the last tasks.
+        // The network's last endpoints disappear with the last tasks.
         let output = node.docker(&["network", "rm", "app"])?;
         output.ok().map(|_| Some(()))
     })?;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use skep_tests::command::{self, Output, quote};
 use skep_tests::{Cluster, Node};
 
-/// The longest a shown command may take; `service create` waits until it has converged.
+/// The timeout for a command of the demo. `service create` waits until the service has converged.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// How long a demo waits for a result. Enough for the slowest machine.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -22,7 +22,7 @@ struct Point {
 
 pub struct Stage<'a> {
     pub cluster: &'a Cluster,
-    /// A smoke run shares the machine with other tests, so a node may pause at any time. Lost requests are no failure then.
+    /// A smoke run shares the machine with other tests, so a node may pause at any time. Lost requests then do not count as failures.
     pub is_smoke: bool,
     binary: PathBuf,
     points: RefCell<Vec<Point>>,
@@ -43,7 +43,7 @@ impl<'a> Stage<'a> {
         if self.is_smoke { full / 6 } else { full }
     }
 
-    /// Runs `docker service create`, shown. A smoke run shortens the delays of 5 s that Swarm has by default.
+    /// Prints and runs `docker service create`. A smoke run shortens Swarm's default delays of 5 s.
     pub fn create_service(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         let mut words = vec!["service", "create"];
         if self.is_smoke {
@@ -68,7 +68,7 @@ impl<'a> Stage<'a> {
         );
     }
 
-    /// One of the points; `work` says in a line what was shown.
+    /// Runs one step of the demo. `work` returns a one-line summary.
     pub fn point(&self, title: &str, work: impl FnOnce() -> Result<String>) -> Result<()> {
         println!("\n=== {title}");
         let begin = Instant::now();
@@ -82,7 +82,7 @@ impl<'a> Stage<'a> {
         result.map(|_| ()).with_context(|| title.to_string())
     }
 
-    /// Runs the docker CLI against a node, shown; an error if it fails.
+    /// Runs the docker CLI against a node, and prints the command and its output. Fails if the command fails.
     pub fn docker(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         let words: Vec<String> = arguments.iter().map(|word| quote(word)).collect();
         println!("\n{}$ docker {}", node.name(), words.join(" "));
@@ -92,13 +92,13 @@ impl<'a> Stage<'a> {
         output.ok()
     }
 
-    /// Runs the `skep` command against a node, shown; an error if it fails.
+    /// Runs `skep` against a node, and prints the command and its output. Fails if the command fails.
     pub fn skep(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         let words: Vec<String> = arguments.iter().map(|word| quote(word)).collect();
         println!("\n{}$ skep {}", node.name(), words.join(" "));
         let output = self.run_skep(node, arguments)?;
         let text = output.ok()?;
-        // Not trimmed at its begin: a table's first line would move.
+        // Keep leading white space, or the first line of a table would be misaligned.
         output
             .stdout
             .lines()
@@ -106,7 +106,7 @@ impl<'a> Stage<'a> {
         Ok(text)
     }
 
-    /// Runs the `skep` command against a node, not shown.
+    /// Runs `skep` against a node without printing anything.
     pub fn skep_unseen(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         self.run_skep(node, arguments)?.ok()
     }
@@ -117,7 +117,7 @@ impl<'a> Stage<'a> {
         command::run(&mut command, DEADLINE)
     }
 
-    /// How to run `skep` by hand.
+    /// Prints how to run `skep` by hand.
     pub fn explain_skep(&self, node: &Node) {
         println!(
             "    {}$ skep ...  =  DOCKER_HOST={} {} ...",
@@ -127,12 +127,12 @@ impl<'a> Stage<'a> {
         );
     }
 
-    /// Shows a command of the outside client that is run in another way.
+    /// Prints a command line of the outside client, without running it.
     pub fn client_line(&self, line: &str) {
         println!("\nclient$ {line}");
     }
 
-    /// Runs a program of the container, shown without its output.
+    /// Runs a program in a container. Prints the command, but not its output.
     pub fn exec(&self, node: &Node, container: &str, arguments: &[&str]) -> Result<Output> {
         let words: Vec<String> = arguments.iter().map(|word| quote(word)).collect();
         println!("{}$ docker exec {} {}", node.name(), container, words.join(" "));
@@ -145,7 +145,7 @@ impl<'a> Stage<'a> {
             self.cluster.built_in().as_secs_f64()
         );
         for point in self.points.borrow().iter() {
-            let shown = point.shown.as_deref().unwrap_or("NOT AS PROMISED");
+            let shown = point.shown.as_deref().unwrap_or("FAILED");
             println!(
                 "{:>6.1} s  {}\n          {shown}",
                 point.took.as_secs_f64(),

@@ -23,15 +23,15 @@ use super::cluster_file;
 use crate::setup::need_root;
 use crate::{build_ebpf, step};
 
-/// How often logs are read.
+/// How often the logs are read.
 const TICK: Duration = Duration::from_millis(50);
-/// What the logging programs share with the node's own.
+/// The maps that the tracing programs share with the node's own programs.
 const SHARED: [&str; 2] = ["WORK", "WORK_V6"];
 const PLACES: &str = "WATCH";
-/// The programs, and their places.
+/// The tracing programs, and their indexes in the program array.
 const PROGRAMS: [(&str, u32); 2] = [("trace", 0), ("trace_v6", 1)];
 
-/// Prints with the node's name in front.
+/// A logger that prefixes each line with the node's name.
 struct Printer(String);
 
 impl Log for Printer {
@@ -40,16 +40,16 @@ impl Log for Printer {
     }
 
     fn log(&self, record: &Record) {
-        // IPv4 addresses are logged as mapped ones.
+        // IPv4 addresses are logged as IPv4-mapped IPv6 addresses.
         println!("{} {}", self.0, record.args().to_string().replace("::ffff:", ""));
     }
 
     fn flush(&self) {}
 }
 
-/// A node whose programs log. They stop when this is dropped.
+/// The tracing programs of one node. They are detached on drop.
 struct Traced {
-    #[expect(dead_code, reason = "its maps end with it")]
+    #[expect(dead_code, reason = "dropping it closes its maps")]
     object: Ebpf,
     log: EbpfLogger<Printer>,
     places: ProgramArray<MapData>,
@@ -73,7 +73,7 @@ pub fn run() -> Result<()> {
     ends.thread_block()?;
     let traced = cluster.nodes.iter().map(|node| Traced::begin(node, &object));
     let mut traced = traced.collect::<Result<Vec<_>>>()?;
-    println!("Each packet follows, until you press Ctrl-C.");
+    println!("Tracing each packet. Press Ctrl-C to stop.");
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let reader = std::thread::spawn(move || {
         while stopped.recv_timeout(TICK) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
@@ -96,7 +96,7 @@ impl Traced {
                 .with_context(|| format!("{}: its agent has no map {name}", node.name))?;
             Ok::<_, anyhow::Error>(MapData::from_id(*id)?)
         };
-        // Maps can only be shared by a name in such a file system.
+        // Maps can only be shared by pinning them in a BPF file system.
         let pins = skep_tests::target_dir().join(format!("demo/maps-{}", node.name));
         fs::create_dir_all(&pins).with_context(|| format!("make {}", pins.display()))?;
         mount(Some("bpf"), &pins, Some("bpf"), MsFlags::empty(), None::<&str>)
@@ -105,7 +105,7 @@ impl Traced {
             .iter()
             .try_for_each(|name| Ok(map(name)?.pin(pins.join(name))?))
             .and_then(|()| load(&pins, object));
-        // The programs hold what they use.
+        // The loaded object keeps its maps alive without the pins.
         umount(&pins).with_context(|| format!("unmount {}", pins.display()))?;
         fs::remove_dir(&pins).with_context(|| format!("remove {}", pins.display()))?;
         let mut object = loaded?;
@@ -124,7 +124,7 @@ impl Drop for Traced {
     fn drop(&mut self) {
         for (name, place) in PROGRAMS {
             if let Err(error) = self.places.clear_index(&place) {
-                eprintln!("end of {name}: {error}");
+                eprintln!("detach {name}: {error}");
             }
         }
     }

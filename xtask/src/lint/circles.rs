@@ -73,7 +73,7 @@ fn reached<'a>(imports: &'a Imports, start: &'a String) -> BTreeSet<&'a String> 
 mod tests {
     use super::*;
 
-    /// The circles of a crate with the modules `a` and `b`.
+    /// Returns the import cycles of a crate with the modules `a` and `b`.
     fn found(lib: &str, a: &str, b: &str) -> Vec<String> {
         let read = |file: &str| match file {
             "src/lib.rs" => Ok(format!("mod a; mod b; {lib}")),

@@ -13,10 +13,10 @@ pub type Imports = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 /// The segments of a path such as `crate::core::plan`.
 type Path = Vec<String>;
 
-/// Returns the text of a file.
+/// A function that returns the text of a file.
 pub type Read<'a> = &'a dyn Fn(&str) -> Result<String>;
 
-/// Reads the crate whose first file is `root`.
+/// Reads the imports of the crate whose root file is `root`.
 pub fn imports(root: &str, read: Read) -> Result<Imports> {
     let modules = Modules::read(root, read)?;
     let mut imports = Imports::new();
@@ -60,11 +60,11 @@ struct Modules(BTreeMap<Path, Module>);
 struct Module {
     file: String,
     defined: BTreeSet<String>,
-    /// Names that `use` brings in. A module and a function may have the same name.
+    /// Names that `use` brings into scope. A module and a function may have the same name.
     used: Vec<(String, Path)>,
     /// The paths of `use path::*`.
     globs: Vec<Path>,
-    /// All paths that the code names.
+    /// All paths that the code refers to.
     named: BTreeSet<Path>,
 }
 
@@ -81,7 +81,7 @@ impl Modules {
         Ok(modules)
     }
 
-    /// `folder`: where the files of child modules are.
+    /// Adds a module and its children. `folder` contains the files of the child modules.
     fn add(&mut self, place: Path, file: &str, folder: &str, items: &[Item], read: Read) -> Result<()> {
         let mut module = Module {
             file: file.to_string(),
@@ -106,7 +106,7 @@ impl Modules {
         Ok(())
     }
 
-    /// What `path` means in the module at `place`; `None` for names of other crates. `asked` holds the look-ups that are under way.
+    /// Resolves `path` in the module at `place`. Returns `None` for names of other crates. `asked` holds the lookups in progress, to detect cycles.
     fn follow(
         &self,
         place: &Path,
@@ -129,7 +129,7 @@ impl Modules {
         Some(Target::Module(place))
     }
 
-    /// `is_prefix`: more segments follow the name, so a module wins over a function of the same name.
+    /// Resolves one name. `is_prefix` means that more segments follow, so a module takes precedence over a function of the same name.
     fn look_up(
         &self,
         place: &Path,
@@ -199,7 +199,7 @@ impl Module {
             .extend(alias.or(path.last().cloned()).map(|alias| (alias, path)));
     }
 
-    /// Notes a path of the code. A single word in lower case is a variable, unless it is called.
+    /// Records a path that the code refers to. A single lowercase identifier is a variable, unless it is called.
     fn add_path(&mut self, path: Path, is_called: bool) {
         if is_called || path.len() > 1 || path.iter().any(|name| name.starts_with(char::is_uppercase)) {
             self.named.insert(path);

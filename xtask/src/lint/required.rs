@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::modules::{self, Read};
 
-/// The first file of a crate, and the packages that this crate must use.
+/// The root file of a crate, and the packages that this crate must use.
 const REQUIRED: &[(&str, &[&str])] = &[
     ("agent/node/src/lib.rs", &["tokio"]),
     ("agent/docker/src/lib.rs", &["bollard"]),

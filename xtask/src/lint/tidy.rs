@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use skep_tests::workspace;
 
-/// What a `core/` folder must not know: clock, chance, threads, files, processes, sockets.
+/// What code in a `core/` directory must not use: clocks, randomness, threads, files, processes and sockets.
 const IMPURE: &[&str] = &[
     "tokio",
     "Instant",
@@ -27,7 +27,7 @@ const IMPURE: &[&str] = &[
 /// The crates that are pure as a whole, like a `core/` folder.
 const PURE_CRATES: &[&str] = &["control/model/src/", "control/orchestrator/src/"];
 
-/// What no source may hold, and why.
+/// Patterns that no source file may contain, each with its reason.
 const NOWHERE: &[(&str, &str)] = &[
     ("#[allow(", "use #[expect(.., reason = \"..\")]"),
     ("#![allow(", "use #![expect(.., reason = \"..\")]"),
@@ -38,11 +38,10 @@ const NOWHERE: &[(&str, &str)] = &[
     ("as &dyn std::error::Error", "log `error = %chain(&error)`"),
 ];
 
-/// This file names what it forbids.
+/// This file is exempt, because it contains the forbidden patterns.
 const THIS: &str = "xtask/src/lint/tidy.rs";
 
-/// Files outside `ebpf/` that may be unsafe. Each makes a call that no crate offers otherwise, or replaces functions of the C library
-/// for the simulation.
+/// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions of the C library for the simulation.
 const UNSAFE: &[&str] = &[
     "agent/network/src/io/readable.rs",
     "ingress/failover/src/io/priority.rs",
@@ -56,7 +55,7 @@ const UNSAFE: &[&str] = &[
     "agent/wireguard/src/io/tun.rs",
 ];
 
-/// Folders of a developer's own machine.
+/// Directories that are specific to a developer's machine.
 const PRIVATE_PATHS: &[&str] = &[concat!("/", "work/"), concat!("/", "home/")];
 
 pub fn run() -> Result<()> {
@@ -100,7 +99,7 @@ fn is_unsafe(line: &str) -> bool {
         .any(|word| line.contains(word))
 }
 
-/// Lines that are not comments, with their numbers from 1 on.
+/// Yields the lines that are not comments, with their 1-based numbers.
 fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines()
         .enumerate()
@@ -145,7 +144,7 @@ fn is_core(file: &str) -> bool {
             .is_some_and(|folder| folder.components().any(|part| part.as_os_str() == "core"))
 }
 
-/// `word` in `line`, not as the end of a longer name.
+/// Returns whether `line` contains `word`, other than as the suffix of a longer name.
 fn has_word(line: &str, word: &str) -> bool {
     let part_of_name = |character: char| character.is_alphanumeric() || character == '_';
     line.match_indices(word)

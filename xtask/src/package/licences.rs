@@ -1,5 +1,4 @@
-//! Collects the licence texts of all third-party parts of the program, for the package. The program itself lists these parts
-//! (`skep licences`).
+//! Collects the licence texts of all third-party components of the program, for the package. The program itself lists these components (`skep licences`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,9 +14,9 @@ use crate::architecture::{Architecture, Program};
 use crate::step;
 
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Where Debian has the texts of common licences. Some parts only name theirs.
+/// Debian's directory of common licence texts. Some components name their licence without including its text.
 const COMMON: &str = "/usr/share/common-licenses";
-/// How the names of files with a licence begin.
+/// The file name prefixes of licence files.
 const NAMES: [&str; 6] = [
     "license",
     "licence",
@@ -27,7 +26,7 @@ const NAMES: [&str; 6] = [
     "unlicense",
 ];
 
-/// The list of parts, and below it each text with the parts that it is for.
+/// Returns the list of components, followed by each licence text with the components that it covers.
 pub fn texts(program: &Program) -> Result<String> {
     let list = command::run(program.command().arg("licences"), PATIENCE)?.ok()?;
     let parts = command::run(program.command().args(["licences", "--output", "json"]), PATIENCE)?.ok()?;
@@ -51,7 +50,7 @@ pub fn texts(program: &Program) -> Result<String> {
         }
     }
     let rule = "=".repeat(80);
-    // Whatever many parts have in common comes first.
+    // The texts that most components share come first.
     let mut texts: Vec<(String, Vec<String>)> = texts.into_iter().collect();
     texts.sort_by_key(|(text, parts)| (usize::MAX - parts.len(), text.len()));
     let texts = texts
@@ -99,7 +98,7 @@ fn crates(architecture: Architecture) -> Result<BTreeMap<String, Crate>> {
 
 fn texts_of(part: &Crate, licence: &str) -> Result<Vec<String>> {
     let mut texts = Vec::new();
-    // Some crates contain code of others, with its licence beside it.
+    // Some crates vendor other code, with its own licence file.
     let mut folders = vec![part.folder.clone()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).with_context(|| format!("list {}", folder.display()))? {
@@ -130,13 +129,13 @@ fn is_licence(path: &Path) -> bool {
     !is_program && NAMES.iter().any(|word| name.starts_with(word))
 }
 
-/// The same words in other lines are the same text.
+/// Removes trailing white space and surrounding blank lines, so that equal texts compare equal.
 fn tidy(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
     lines.join("\n").trim_matches('\n').to_string()
 }
 
-/// For a part that only names its licence.
+/// Returns the standard text for a component that only names its licence.
 fn common(part: &Crate, licence: &str) -> Result<String> {
     let words: Vec<&str> = licence.split(' ').collect();
     if words.contains(&"MIT") {
@@ -159,12 +158,12 @@ fn common(part: &Crate, licence: &str) -> Result<String> {
     })?))
 }
 
-/// The compiler comes with the notices of its library and of all that is in it, as a page.
+/// Returns the notices of the standard library and its dependencies, which the compiler ships as an HTML page.
 fn standard_library() -> Result<String> {
     Ok(without_tags(&of_compiler("COPYRIGHT-library.html")?))
 }
 
-/// A file of rustup's compiler.
+/// Reads a documentation file of rustup's toolchain.
 fn of_compiler(name: &str) -> Result<String> {
     let sysroot = command::run(Command::new("rustc").args(["--print", "sysroot"]), PATIENCE)?.ok()?;
     let file = Path::new(sysroot.trim()).join("share/doc/rust").join(name);

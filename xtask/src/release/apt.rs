@@ -17,8 +17,7 @@ use crate::package::write;
 
 const SUITE: &str = "dists/stable";
 
-/// Makes the repository in `folder`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists
-/// have the checksums of the packages.
+/// Builds the repository in `folder`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists have the checksums of the packages.
 pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
     for package in packages {
         tool::copy_into(package, &folder.join("pool"))?;
@@ -27,7 +26,7 @@ pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestam
     let architectures = Architecture::ALL.map(Architecture::debian);
     for architecture in &architectures {
         let list = tool::run(ftparchive(folder).args(["--arch", architecture, "packages", "pool"]))?;
-        // apt takes an empty list, but not a list with only an empty line.
+        // apt accepts an empty list, but not a list with only an empty line.
         let list: String = list.lines().map(|line| format!("{line}\n")).collect();
         write(&suite.join(format!("main/binary-{architecture}/Packages")), &list)?;
     }

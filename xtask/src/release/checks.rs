@@ -1,4 +1,4 @@
-//! Decides whether a release may be made. Reports all obstacles at once.
+//! Decides whether a release may be made. Reports all failed preconditions at once.
 
 use anyhow::{Result, ensure};
 
@@ -68,7 +68,7 @@ fn against_new(version: Version, facts: &Facts) -> Vec<String> {
     reasons
 }
 
-/// Making the files of an existing tag needs no new test run. Somebody may have set the tag by hand, so the version is checked.
+/// Rebuilding the files of an existing tag needs no new test run. The version is checked, because the tag may have been set by hand.
 fn against_repeating(version: Version, commit: &str, facts: &Facts) -> Vec<String> {
     let tag = version.tag();
     if commit != facts.head {

@@ -1,5 +1,4 @@
-//! Compiles the program of a release. The compilers replace the folders of the build machine with fixed names, so that the program
-//! does not depend on where it was built.
+//! Compiles the program for a release. The compilers remap the build machine's directories to fixed names, so that the program does not depend on where it was built.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -45,7 +44,7 @@ pub fn program(root: &Path, architecture: Architecture, time: i64) -> Result<Pat
     Ok(target.join(architecture.rust()).join("release/skep"))
 }
 
-/// Each folder with sources, and its name in the program. If several folders contain a file, the last one counts.
+/// Returns each source directory with its remapped name. If several directories contain a file, the last one wins.
 fn renamed_folders(root: &Path) -> Result<Vec<(PathBuf, String)>> {
     let cargo = env::var_os("CARGO_HOME").map(PathBuf::from);
     let cargo = cargo.or_else(|| Some(env::home_dir()?.join(".cargo")));

@@ -1,4 +1,4 @@
-//! Makes all files of a release from a checkout of the release commit. `docs/release.md` lists the files.
+//! Builds all files of a release from a checkout of the release commit. `docs/release.md` lists the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::architecture::{Architecture, Program};
 use crate::package::{self, Source, write};
 use crate::step;
 
-/// The inputs that decide the bytes of a release.
+/// The inputs that fully determine the files of a release.
 pub struct Contents<'a> {
     /// The checkout of the release commit.
     pub root: &'a Path,
@@ -22,7 +22,7 @@ pub struct Contents<'a> {
     /// The time of the release commit, in seconds since 1970.
     pub time: i64,
     pub key: &'a Key,
-    /// If there are any, these programs are packed, and nothing is compiled.
+    /// If not empty, these programs are packaged and nothing is compiled.
     pub programs: &'a [Program],
 }
 

@@ -1,5 +1,4 @@
-//! The part of git in a release: a temporary checkout for the release commit, and the last step, which sets the tag and moves the
-//! branch to that commit.
+//! The git operations of a release: a temporary checkout for the release commit, and the final step, which sets the tag and moves the branch to that commit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +38,7 @@ impl Git {
         self.run(&["rev-parse", "HEAD"])
     }
 
-    /// The id of the files of the checked-out commit.
+    /// The tree id of the checked-out commit.
     pub fn tree(&self) -> Result<String> {
         self.run(&["rev-parse", "HEAD^{tree}"])
     }
@@ -68,13 +67,12 @@ impl Git {
         Ok(versions.max())
     }
 
-    /// Checks `commit` out into `folder`, as a temporary working tree without a branch (git-worktree(1)). Of a tree that a failed
-    /// run has left there, only `target` and the unchanged files remain, so that cargo continues its work.
+    /// Checks `commit` out into `folder`, as a temporary detached working tree (git-worktree(1)). If a failed run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its build.
     pub fn checkout(&self, folder: &Path, commit: &str) -> Result<Git> {
         let checkout = Git::new(folder);
         let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);
         let own = repository(self)?;
-        // Without its own `.git`, git would take the folder for a part of the main working tree.
+        // Without its own `.git`, git would treat the directory as part of the main working tree.
         if folder.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own) {
             checkout.run(&["checkout", "--force", "--detach", commit])?;
             checkout.run(&["clean", "--force", "-dx", "--exclude=/target"])?;
@@ -111,7 +109,7 @@ impl Git {
     pub fn adopt(&self, base: &str, commit: &str, version: Version, key: &str) -> Result<()> {
         ensure!(
             self.head()? == base,
-            "another commit was checked out while the release was made: begin again"
+            "another commit was checked out while the release was made: start again"
         );
         let (tag, message) = (version.tag(), format!("Skep {version}"));
         self.run(&[

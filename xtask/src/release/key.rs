@@ -11,14 +11,14 @@ use super::tool;
 /// A secret key that can sign.
 pub struct Key {
     fingerprint: String,
-    /// The folder of GnuPG's keys. `None` stands for the user's own folder.
+    /// GnuPG's home directory. `None` means the user's default.
     home: Option<PathBuf>,
     /// The time of all signatures, in seconds since 1970.
     time: i64,
 }
 
 impl Key {
-    /// Finds the key by its fingerprint or address. Makes a trial signature, so that a useless key is noticed before the long build.
+    /// Finds the key by its fingerprint or email address. Makes a test signature, so that an unusable key is noticed before the long build.
     ///
     /// # Errors
     /// When `name` does not match exactly one secret key, or the key cannot sign at `time`.
@@ -61,7 +61,7 @@ impl Key {
         &self.fingerprint
     }
 
-    /// The option that stops GnuPG's clock at the time of the release.
+    /// The option that freezes GnuPG's clock at the time of the release.
     pub fn clock(&self) -> String {
         format!("--faked-system-time={}!", self.time)
     }

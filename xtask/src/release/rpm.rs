@@ -14,7 +14,7 @@ use super::tool;
 use crate::architecture::Architecture;
 use crate::package::{MAINTAINER, Source};
 
-/// Makes the package in `source.output`, and returns its path. `is_quick` compresses little.
+/// Builds the package in `source.output`, and returns its path. `is_quick` selects light compression.
 pub fn package(
     source: &Source,
     debian: &Path,

@@ -1,7 +1,6 @@
-//! Makes the software bill of materials (SBOM) in the format CycloneDX 1.5, <https://cyclonedx.org/docs/1.5/json/>.
+//! Generates the software bill of materials (SBOM) in the format CycloneDX 1.5, <https://cyclonedx.org/docs/1.5/json/>.
 //!
-//! The list of parts comes from the program itself (`skep licences`). `cargo metadata` would also list crates that only tests and
-//! build scripts use. The checksums come from `Cargo.lock`.
+//! The list of components comes from the program itself (`skep licences`). `cargo metadata` would also list crates that only tests and build scripts use. The checksums come from `Cargo.lock`.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +55,7 @@ fn component(part: &Part, checksums: &BTreeMap<(&str, &str), &str>) -> Result<Va
         "licenses": [{"expression": part.licence}],
         "externalReferences": [{"type": "distribution", "url": part.source}],
     });
-    // The standard library is the only part that does not come from crates.io.
+    // The standard library is the only component that does not come from crates.io.
     if name != "rust-std" {
         let checksum = checksums.get(&(name, version)).with_context(|| {
             format!("the program contains {name} {version}, but Cargo.lock has no checksum for that crate")

@@ -27,9 +27,9 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))
 }
 
-/// Copies a file into a folder, which is made if necessary. Returns the path of the copy.
+/// Copies a file into a directory, which is created if necessary. Returns the path of the copy.
 pub fn copy_into(file: &Path, folder: &Path) -> Result<PathBuf> {
-    let copy = folder.join(file.file_name().context("a file has a name")?);
+    let copy = folder.join(file.file_name().context("the path has no file name")?);
     fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     fs::copy(file, &copy).with_context(|| format!("copy {} to {}", file.display(), folder.display()))?;
     Ok(copy)

@@ -1,4 +1,4 @@
-//! The version of a release, and its place in `Cargo.toml`.
+//! Parses a release version, and reads and updates it in `Cargo.toml`.
 
 use std::fmt;
 use std::ops::Range;
@@ -49,7 +49,7 @@ pub fn in_manifest(manifest: &str, version: Version) -> Result<String> {
     Ok(changed)
 }
 
-/// The bytes between the quotes of `workspace.package.version`.
+/// Returns the byte range between the quotes of `workspace.package.version`.
 fn place(manifest: &str) -> Result<Range<usize>> {
     const KEY: &str = "\nversion = \"";
     let find = || {

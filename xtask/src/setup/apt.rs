@@ -11,7 +11,7 @@ use super::programs::in_path;
 use crate::step;
 
 const POLICY: &str = "/usr/sbin/policy-rc.d";
-/// Packages that would start a daemon at each boot: the program by which one sees that it is there already, and its units.
+/// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it is already installed, and its units.
 const DAEMONS: [(&str, &str, &[&str]); 6] = [
     (
         "docker.io",
@@ -52,9 +52,9 @@ pub fn install_packages(missing: &[&Need]) -> Result<()> {
             .args(&packages),
     )?;
     if !units.is_empty() && Path::new("/run/systemd/system").exists() {
-        // Tests start their own; a daemon at the next boot is not what was asked for.
+        // Tests start their own daemons. The user did not ask for a daemon that starts at the next boot.
         step::quiet(
-            "leave the machine's daemons off",
+            "disable the new daemons",
             Command::new("systemctl").args(["disable", "--now"]).args(units),
         )?;
     }
@@ -69,7 +69,7 @@ fn apt() -> Command {
     command
 }
 
-/// While it lives, packages that are installed start no daemon (invoke-rc.d(8)).
+/// While this guard exists, newly installed packages start no daemons (invoke-rc.d(8)).
 struct NoStart {
     made: bool,
 }

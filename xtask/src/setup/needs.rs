@@ -9,7 +9,7 @@ use super::programs::*;
 use super::purpose::Purpose;
 use crate::architecture::Architecture;
 
-/// Something that must be on the machine.
+/// A tool or package that must be installed.
 pub struct Need {
     pub purpose: Purpose,
     pub what: &'static str,
@@ -20,9 +20,9 @@ pub struct Need {
 
 pub enum Source {
     Packages(&'static [&'static str]),
-    /// A program of crates.io that needs none of the packages: its name, its version, and options for `cargo install`.
+    /// A program from crates.io that needs none of the packages. Holds its name, its version, and options for `cargo install`.
     Crate(&'static str, &'static str, &'static [&'static str]),
-    /// Made with some of the packages: how it is installed and how long that takes.
+    /// A custom installer that depends on some of the packages. The text describes the method and its duration.
     Other(&'static str, fn() -> Result<()>),
 }
 
@@ -75,7 +75,7 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Agent,
         what: "cmake and a C compiler",
-        why: "compile zlib-ng, by which the gateway compresses answers",
+        why: "compile zlib-ng, which the gateway uses to compress responses",
         source: Source::Packages(&["cmake", "gcc", "make"]),
         is_there: || in_path("cmake") && in_path("cc") && in_path("make"),
     },
@@ -89,7 +89,7 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Nodes,
         what: "a static busybox",
-        why: "the images are made of it, since no registry is asked",
+        why: "the test images are built from it, so no registry is needed",
         source: Source::Packages(&["busybox-static"]),
         is_there: static_busybox,
     },
@@ -117,7 +117,7 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Tests,
         what: "bpftool",
-        why: "tests look at programs and maps with it",
+        why: "tests use it to inspect programs and maps",
         source: Source::Packages(&["bpftool"]),
         is_there: || in_path("bpftool"),
     },
@@ -137,8 +137,8 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
-        what: "Chromium, and Inter to write with",
-        why: "tests look at the live page; their picture of it is in the README",
+        what: "Chromium and the font Inter",
+        why: "tests open the dashboard; their screenshot is in the README",
         source: Source::Packages(&["chromium", "fonts-inter"]),
         is_there: || in_path("chromium") && Path::new("/usr/share/fonts/opentype/inter").is_dir(),
     },
@@ -169,7 +169,7 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Tests,
         what: "dig and dnsmasq",
-        why: "tests ask for names of the swarm from outside",
+        why: "tests resolve the swarm's names from outside",
         source: Source::Packages(&["bind9-dnsutils", "dnsmasq-base"]),
         is_there: || in_path("dig") && in_path("dnsmasq"),
     },
@@ -279,7 +279,7 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Tests,
         what: "the newest nft of Debian",
-        why: "tests that it takes the agent's rules, too",
+        why: "tests that it accepts the agent's rules, too",
         source: Source::Other("mmdebstrap, a few seconds", newest_nft::install),
         is_there: newest_nft::is_installed,
     },
@@ -342,49 +342,49 @@ pub const NEEDS: &[Need] = &[
     Need {
         purpose: Purpose::Benches,
         what: "keepalived",
-        why: "the peer that moves an address, measured beside Skep",
+        why: "the baseline for floating IP failover",
         source: Source::Packages(&["keepalived"]),
         is_there: || in_path("keepalived"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "ethtool",
-        why: "has network cards send single packets, for streams between nodes",
+        why: "turns off segmentation offload, for streams between nodes",
         source: Source::Packages(&["ethtool"]),
         is_there: || in_path("ethtool"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "stress-ng",
-        why: "keeps the CPUs busy, to see what nodes do then",
+        why: "keeps the CPUs busy, to measure nodes under load",
         source: Source::Packages(&["stress-ng"]),
         is_there: || in_path("stress-ng"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "wireguard-go",
-        why: "the peer of encrypted networks, measured beside them",
+        why: "the baseline for encrypted networks",
         source: Source::Packages(&["wireguard-go", "wireguard-tools"]),
         is_there: || in_path("wireguard-go") && in_path("wg"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "HAProxy, nginx and Caddy",
-        why: "the peers of the gateway, measured beside it",
+        why: "the baselines for the gateway",
         source: Source::Packages(&["haproxy", "nginx", "caddy"]),
         is_there: || in_path("haproxy") && in_path("nginx") && in_path("caddy"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "wrk and h2load",
-        why: "HTTP clients that cost little",
+        why: "HTTP load generators",
         source: Source::Packages(&["wrk", "nghttp2-client"]),
         is_there: || in_path("wrk") && in_path("h2load"),
     },
     Need {
         purpose: Purpose::Benches,
         what: "openssl",
-        why: "makes the certificate of the gateway and its peers",
+        why: "makes the certificate for the gateway and the other proxies",
         source: Source::Packages(&["openssl"]),
         is_there: || in_path("openssl"),
     },
@@ -442,5 +442,5 @@ pub const NEEDS: &[Need] = &[
     },
 ];
 
-/// Where Debian has virtiofsd: 13 and later, and 12.
+/// The path of virtiofsd in Debian 13 and later, and in Debian 12.
 pub const VIRTIOFSD: [&str; 2] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd"];

@@ -17,7 +17,7 @@ pub const CARGO_DEB: &str = "3.8.0";
 pub const CARGO_DENY: &str = "0.20.2";
 pub const CARGO_NEXTEST: &str = "0.9.143";
 
-/// Not optimised: nearly all of its work is done by LLVM, and this takes a third of the time.
+/// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the linker's work anyway.
 pub fn install_linker() -> Result<()> {
     let arguments = ["install", "bpf-linker", "--version", BPF_LINKER, "--force"];
     let mut command = step::cargo(&arguments);
@@ -33,7 +33,7 @@ pub fn install_linker() -> Result<()> {
     step::compile("build bpf-linker", &mut command)
 }
 
-/// A debug build, without what a debugger needs: such a tool runs for seconds, and optimising it would take minutes.
+/// Installs a debug build without debug information. These tools run for seconds, and optimising them would take minutes.
 pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> {
     let arguments = [
         "install",
@@ -111,7 +111,7 @@ pub fn cargo_deny() -> bool {
 }
 
 pub fn static_busybox() -> bool {
-    // Of a dynamic program `ldd` prints libraries; of a static one it says so and fails.
+    // `ldd` fails for a statically linked program.
     Path::new("/bin/busybox").exists() && output(Command::new("ldd").arg("/bin/busybox")).is_none()
 }
 
@@ -125,7 +125,7 @@ pub fn installed(package: &str) -> bool {
     status.as_deref() == Some("installed")
 }
 
-/// Looks where root's daemons lie as well, whatever PATH says.
+/// Searches PATH and also the standard system directories, where daemons are installed.
 pub fn in_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let extra = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from);

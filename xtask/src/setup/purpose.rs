@@ -1,11 +1,11 @@
 //! The purposes for which `setup` installs tools, and which command has which purposes.
 
-/// What a command does, and so needs.
+/// An activity of a command, which determines the tools that the command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Compile the agent.
     Agent,
-    /// Compile the eBPF programs that it carries.
+    /// Compile the eBPF programs that the agent embeds.
     Programs,
     /// Run nodes on this machine: the demo, tests and benches.
     Nodes,
@@ -31,14 +31,14 @@ pub enum Purpose {
     Arm64Machine,
     /// Boot Debian machines with systemd, and install the package there.
     Machines,
-    /// Unpack Debian's packages into a folder.
+    /// Unpack Debian packages into a root file system.
     Trees,
 }
 
 impl Purpose {
-    /// Builds an agent that can start.
+    /// Everything needed to build an agent that can start.
     pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Programs];
-    /// What somebody who works on Skep does every day.
+    /// Everything needed for daily work on Skep.
     pub const WORK: &[Purpose] = &[
         Purpose::Nodes,
         Purpose::Certificates,

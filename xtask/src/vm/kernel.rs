@@ -14,7 +14,7 @@ use super::tree;
 use crate::architecture::Architecture;
 use crate::step;
 
-/// What the guest needs before it has a root folder.
+/// The modules that the guest needs to mount its root file system.
 const FIRST_MODULES: [&str; 3] = ["virtiofs", "virtio_pci", "overlay"];
 const INIT: &str = include_str!("init.sh");
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,14 +25,14 @@ pub struct Kernel {
     pub architecture: Architecture,
     /// The folder with the unpacked package.
     root: PathBuf,
-    /// The guest's root folder. `None`: the guest uses this machine's root folder.
+    /// The guest's root file system. With `None`, the guest uses the host's.
     pub tree: Option<PathBuf>,
     /// Whether the user chose the package.
     pub is_chosen: bool,
 }
 
 impl Kernel {
-    /// The kernel in `package`, or else the newest cloud kernel that apt knows. That one is downloaded only once, into `folder`.
+    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is downloaded only once, into `folder`.
     pub fn get(folder: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
         // This package depends on the newest kernel.
         let newest = format!("linux-image-cloud-{}", architecture.debian());
@@ -78,12 +78,12 @@ impl Kernel {
         self.root.join("initial.cpio")
     }
 
-    /// Folder that the guest is to have as /lib/modules.
+    /// The directory that the guest mounts as /lib/modules.
     pub fn modules(&self) -> PathBuf {
         self.root.join("lib/modules")
     }
 
-    /// busybox, a script, and modules in the order in which they have to be loaded.
+    /// Packs the initramfs: busybox, the init script, and the modules in load order.
     fn pack_initial_files(&self) -> Result<()> {
         let folder = self.root.join("initial");
         fs::create_dir_all(folder.join("modules"))?;

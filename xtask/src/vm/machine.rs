@@ -34,7 +34,7 @@ pub enum Pace {
 /// A virtual machine that can be booted.
 pub struct Machine {
     pub kernel: Kernel,
-    /// For the files of a run. The guest's tests use the folder as their target folder if the guest has another architecture.
+    /// The directory for the files of a run. A guest of another architecture also uses it as the tests' target directory.
     pub folder: PathBuf,
     pub pace: Pace,
 }
@@ -75,7 +75,7 @@ fn text(machine: &Machine, commands: &[String]) -> Result<String> {
     ))
 }
 
-/// Tests check whether their helpers are built. Another cargo or another rustc would build the helpers again.
+/// Exports the host's toolchain variables. Tests check whether their helpers are built, and another cargo or rustc would rebuild them.
 fn same_environment() -> String {
     let names = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR"].into_iter();
     names
@@ -97,7 +97,7 @@ ln -sf mawk /usr/bin/awk
     ))
 }
 
-/// Prints the console from where the guest's own start is over; answers how many commands failed.
+/// Prints the console output that follows the guest's boot. Returns the number of failed commands.
 fn follow(console: impl BufRead) -> Result<Option<u32>> {
     let (mut begun, mut result) = (false, None);
     for line in console.split(b'\n') {
@@ -168,13 +168,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Already gone is as good.
+        // Ignore errors, because the process may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// virtiofsd, which gives the guest this machine's root folder.
+/// A running virtiofsd, which shares the host's root directory with the guest.
 struct Files {
     _process: Process,
 }

@@ -1,5 +1,4 @@
-//! The target `machines` of `cargo xtask vm`: prepares the test of a move with Docker's routing mesh (`tests/tests/machines/mesh.rs`).
-//! That mesh needs IPVS, which the cloud kernel has.
+//! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh (`tests/tests/machines/mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
 
 use std::path::Path;
 
@@ -15,10 +14,10 @@ use crate::{package, step};
 const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun";
 /// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first namespace.
 const FORWARD: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
-/// How many times as long the harness waits in the guest.
+/// The factor by which the harness extends its timeouts in the guest.
 const SLOWNESS: u32 = 5;
 
-/// Makes everything that would take long in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
+/// Builds on the host everything that would be slow in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
 pub fn command(program: &Path, tests: &str) -> Result<String> {
     setup::run(Purpose::TEST_MACHINES, false)?;
     tree::make()?;

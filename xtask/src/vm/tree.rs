@@ -14,7 +14,7 @@ const RELEASE: &str = "bookworm";
 /// A shell, Docker, and the programs that the tests run.
 const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,grep,sed,tar,hostname,mount,util-linux,procps,kmod,\
                         busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl";
-/// The packages are not set up, because their scripts cannot run on this machine. These lines do the necessary part.
+/// The packages are not configured, because their scripts cannot run on this machine. This script does the necessary part.
 const SET_UP: &str = r#"
 mkdir -p dev mnt proc root run sys tmp var/lib
 rm -rf var/run
@@ -27,14 +27,14 @@ for name in iptables ip6tables; do
 done
 "#;
 
-/// Returns the path of the tree, which also contains the package `kernel`. The tree is made only once.
+/// Returns the path of the root file system, which also contains the package `kernel`. It is built only once.
 pub fn get(folder: &Path, architecture: Architecture, kernel: &str) -> Result<PathBuf> {
     let (tree, note) = (folder.join("tree"), folder.join("packages"));
     let wanted = format!("{PACKAGES},{kernel}");
     if fs::read_to_string(&note).is_ok_and(|made| made == wanted) && tree.exists() {
         return Ok(tree);
     }
-    // An empty note marks an unfinished tree.
+    // An empty stamp file marks an unfinished tree.
     write(&note, "")?;
     if tree.exists() {
         fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;

@@ -23,18 +23,18 @@ use super::show::table;
 
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {
-    /// Have alerts sent to an address, in place of an older one
+    /// Send alerts to a URL, replacing any earlier one
     Set {
-        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from the standard input, so that no history has it
+        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from standard input, which keeps it out of the shell history
         url: String,
         /// Send 'Authorization: Bearer SECRET' with each alert, for servers that want it
         #[arg(long)]
         secret: Option<String>,
-        /// How long something must be wrong before it is sent
+        /// How long a problem must last before an alert is sent
         #[arg(long, default_value = "2m", value_parser = seconds)]
         after: i64,
     },
-    /// Send a message now, and show what the server answers
+    /// Send a test message, and show the server's response
     Test,
     /// List what is wrong now, since when, and what was sent about it
     Ls(Output),
@@ -49,7 +49,7 @@ fn seconds(text: &str) -> Result<i64, String> {
 }
 
 /// # Errors
-/// When the address is wrong, or the agent cannot be reached or refuses.
+/// The URL is invalid, or the agent is unreachable or rejects the request.
 pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
     match command {
         AlertCommand::Set { url, secret, after } => {
@@ -86,12 +86,12 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Stores the address, and then removes the one that it replaces.
+/// Stores the new webhook, and then removes the old one.
 async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     let server = host(&webhook.url).map_err(|error| anyhow!("the address is wrong: {error}"))?;
     let before = secrets().await?;
     let data = serde_json::to_vec(webhook)?;
-    // A new name each time: what was sent to the old address says nothing of this one.
+    // Use a new secret each time, because the alerts sent to the old URL do not count for the new one.
     let mark: [u8; 8] = rand::random();
     let spec = json!({
         "Name": stored_as("alert", &server, &mark),
@@ -106,7 +106,7 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ids of those with an address for alerts.
+/// Ids of the secrets that hold a webhook.
 async fn secrets() -> anyhow::Result<Vec<String>> {
     let mut secrets: Vec<Secret> = skep_client::get("/secrets").await?;
     secrets.retain(|secret| secret.spec.labels.contains_key(WEBHOOK));

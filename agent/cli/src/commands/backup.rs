@@ -16,7 +16,7 @@ use skep_model::api::backup::{KeyRequest, KeyResponse};
 use skep_orchestrator::backup::{Backup, BackupKey, FIRST_WORDS};
 use skep_orchestrator::state::node_name;
 
-/// The name of a backup in a folder, with the time in UTC. The names sort by age.
+/// The file name of a backup in a directory, with the time in UTC. The names sort by age.
 const NAME: &str = "skep-%Y%m%d-%H%M%S.backup";
 
 #[derive(Debug, clap::Args)]
@@ -33,9 +33,9 @@ pub struct Options {
 }
 
 /// # Errors
-/// When this node is no manager, the swarm has no leader, or the file cannot be written. Older backups stay as they are then.
+/// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then left untouched.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    // Nobody reads what a nightly backup prints. A key that nobody has seen would make the backups worthless.
+    // Create no key with `--keep`: nobody reads the output of a nightly backup, and backups are useless if nobody has seen their key.
     let create = options.keep.is_none();
     let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
     let Some(place) = options.file else {
@@ -90,7 +90,7 @@ fn path_in(folder: &Path, now: Timestamp) -> anyhow::Result<PathBuf> {
     Ok(folder.join(now.strftime(NAME).to_string()))
 }
 
-/// A crash or a full disk leaves the file as it was.
+/// Writes the file atomically: a crash or a full disk leaves the old file intact.
 fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     check_replaceable(path)?;
     let mut temporary = path.as_os_str().to_owned();
@@ -133,7 +133,7 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes the oldest backups. `newest` stays even if the clock was set back, and so does every file with another kind of name.
+/// Removes the oldest backups. Keeps `newest` even if the clock was set back, and ignores files that are not named like backups.
 fn prune(folder: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
     let listing = || format!("list {}", folder.display());
     let mut older = Vec::new();

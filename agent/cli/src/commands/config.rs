@@ -11,7 +11,7 @@ use super::show;
 
 #[derive(Serialize)]
 struct Report {
-    /// Why the agent itself could not be asked. Then the settings are those of the file and the defaults.
+    /// Why the agent could not be queried. The settings then come from the file and the defaults.
     agent_error: Option<String>,
     settings: Vec<Setting>,
     /// What a restart of the agent will change, because the file is newer.
@@ -19,7 +19,7 @@ struct Report {
 }
 
 /// # Errors
-/// When the configuration file has a mistake.
+/// The configuration file is invalid.
 pub async fn run(format: Format) -> anyhow::Result<()> {
     let file = File::read();
     let planned = file.as_ref().map_or(Ok(Vec::new()), File::alone)?;
@@ -45,7 +45,7 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
     file.map(|_| ())
 }
 
-/// Options and variables win against the file, and are the same after a restart.
+/// The settings that a restart will change. Options and environment variables override the file, so they stay the same.
 fn changes(now: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
     let is_fixed = |setting: &Setting| matches!(setting.from, Source::Option(_) | Source::Environment(_));
     let stays = |next: &Setting| {

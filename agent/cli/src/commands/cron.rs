@@ -13,10 +13,10 @@ use super::show::{rows_of, some};
 pub enum CronCommand {
     /// List services with a schedule: when they run next, and how the last run ended
     Ls(Output),
-    /// Start a run now, beside the schedule
+    /// Start a run now, outside the schedule
     Run {
         service: String,
-        /// End a run that goes on
+        /// Stop a run that is in progress
         #[arg(long)]
         replace: bool,
     },
@@ -26,13 +26,13 @@ pub enum CronCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Also run services with the labels of swarm-cronjob (swarm.cronjob.*), in its place
+    /// Replace swarm-cronjob: also run services that have its labels (swarm.cronjob.*)
     On {
-        /// For schedules that name none, e.g. Europe/Berlin [default: UTC]
+        /// Time zone of schedules that specify none, e.g. Europe/Berlin [default: UTC]
         #[arg(long)]
         timezone: Option<String>,
     },
-    /// Leave the labels of swarm-cronjob alone
+    /// Ignore the labels of swarm-cronjob
     Off,
 }
 

@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 use super::show::table;
 
 const PAGE: &str = "/skep/dns/zones";
-/// How long a new zone may take until all nodes answer for it.
+/// How long to wait until all nodes serve a new zone.
 const DEADLINE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum DnsCommand {
-    /// Zones that every node answers for, with the names of services
+    /// Manage the zones in which every node serves the names of services
     Zone {
         #[command(subcommand)]
         command: ZoneCommand,
@@ -28,14 +28,14 @@ pub enum DnsCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum ZoneCommand {
-    /// Answer for a zone, on port 53 of every node
+    /// Serve a zone on port 53 of every node
     Add {
-        /// Part of a domain of yours, e.g. swarm.example.lan
+        /// A subdomain of a domain of yours, e.g. swarm.example.lan
         name: String,
     },
-    /// List the zones, and where the nodes answer for them
+    /// List the zones, and the addresses on which the nodes serve them
     Ls(Output),
-    /// Answer for a zone no longer
+    /// Stop serving a zone
     Rm { name: String },
 }
 

@@ -4,7 +4,6 @@ use skep_client::escape;
 use skep_client::output::Output;
 use skep_orchestrator::explain::Explained;
 
-/// Nodes that are shown.
 const NODES: usize = 10;
 
 #[derive(Debug, clap::Args)]
@@ -30,7 +29,7 @@ fn page(findings: &[Explained]) -> String {
         lines.push(finding.text.clone());
         lines.extend(fix(&finding.remedy, "    "));
         let nodes = &finding.nodes;
-        // The first node lacks least. What has more wrong with it is not worth mending.
+        // The first node has the fewest problems. Fixes are not shown for nodes that have more.
         let least = nodes.first().map_or(0, |node| node.reasons.len());
         for node in nodes.iter().take(NODES) {
             let reasons = &node.reasons;

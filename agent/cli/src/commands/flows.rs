@@ -15,13 +15,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::show::table;
 
-/// How long one looks who does not follow.
+/// How long flows are collected without `--follow`.
 const LOOK: Duration = Duration::from_secs(5);
 const FORWARDED: &str = "forwarded";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Show each connection as its packets come, until you stop it
+    /// Stream connections as their packets arrive, until interrupted
     #[arg(short, long)]
     follow: bool,
     /// Only what this service sends or receives
@@ -30,7 +30,7 @@ pub struct Options {
     /// Only what this node's containers send or receive, or what the node itself saw
     #[arg(long)]
     node: Option<String>,
-    /// Only packets that were dropped, only calls to ports where nobody listens, or only the rest
+    /// Only dropped packets, only connections to ports without a listener, or only the rest
     #[arg(long, value_enum)]
     verdict: Option<Verdict>,
     /// json: one connection on each line
@@ -97,7 +97,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// On a manager those of all nodes, else those of this node.
+/// Opens the flow stream: of all nodes on a manager, otherwise of this node only.
 async fn open(options: &Options) -> anyhow::Result<Lines> {
     let status: Status = skep_client::get("/skep/status").await?;
     if status
@@ -116,7 +116,7 @@ async fn open(options: &Options) -> anyhow::Result<Lines> {
     follow("/skep/flows").await
 }
 
-/// As people call it: the task, the service, or its address.
+/// The display name of a flow's endpoint: its task, else its service, else its address.
 fn name(end: &FlowEnd, with_port: bool) -> String {
     let name = [&end.task, &end.service, &end.address]
         .into_iter()
@@ -140,7 +140,7 @@ fn verdict(flow: &Flow) -> String {
         Verdict::Dropped => {
             let mut reasons = DropReason::ALL.iter();
             let known = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
-            // A node of a newer version may have others.
+            // A node with a newer version may report unknown reasons.
             format!(
                 "dropped: {}",
                 known.map_or(flow.dropped.as_str(), |reason| reason.text())
@@ -167,13 +167,13 @@ fn sentence(flow: &Flow) -> String {
     )
 }
 
-/// Connections that differ only in the client's port are one row. Answers have a row of their own.
+/// Connections that differ only in the client's port share a row. Replies have their own row.
 #[derive(Default)]
 struct Sums(BTreeMap<[String; 5], (u64, u64)>);
 
 impl Sums {
     fn add(&mut self, flow: Flow) {
-        // The higher port is the client's, as a rule.
+        // The higher port is usually the client's.
         let is_answer = flow.from.port < flow.to.port;
         let network = match flow.network.as_str() {
             "" => "-".to_string(),
@@ -197,7 +197,7 @@ impl Sums {
         }
         let header = ["FROM", "TO", "PROTOCOL", "NETWORK", "PACKETS", "BYTES", "VERDICT"];
         let mut shown = table(&header);
-        // What does not arrive comes first, then the most bytes.
+        // Dropped and refused traffic comes first, then the rows with the most bytes.
         let mut rows: Vec<_> = self.0.iter().collect();
         rows.sort_by_key(|([.., verdict], sum)| (verdict == FORWARDED, std::cmp::Reverse(sum.1)));
         for ([from, to, protocol, network, verdict], (packets, bytes)) in rows {

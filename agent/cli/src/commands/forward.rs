@@ -16,10 +16,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Connections that are opened at a time. The leader keeps 16 messages for a node, and each opening is one.
+/// Max connections being opened concurrently. The leader queues 16 messages per node, and each connect takes one.
 const OPENINGS: usize = 6;
-/// Open connections of one port. Each takes two of the 1024 files that a command may usually open. A client never pushes out its own
-/// connections: they may be a database's pool.
+/// Limits the open connections per port. Each uses two of the usual 1024 file descriptors. A client never evicts its own connections, because they may be a database pool.
 const CONNECTIONS: Limits = Limits {
     in_all: 480,
     of_one: 400,
@@ -30,17 +29,17 @@ const CONNECTIONS: Limits = Limits {
 pub struct Options {
     /// A service, or one of its tasks such as web.3
     pub target: String,
-    /// Port of this machine and port of the task, e.g. 8080:80. With one number, both are the same
+    /// Local port and port of the task, e.g. 8080:80. With one number, both are the same
     #[arg(required = true, value_name = "PORT[:PORT]", value_parser = ports)]
     pub ports: Vec<Ports>,
-    /// Address of this machine that listens
+    /// Local address to listen on
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub address: IpAddr,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// 0: any that is free.
+    /// 0 picks any free port.
     here: u16,
     there: u16,
 }
@@ -57,14 +56,14 @@ fn ports(text: &str) -> Result<Ports, String> {
 /// Runs until it is interrupted.
 ///
 /// # Errors
-/// When a port here is taken, or no task answers at the first try.
+/// A local port is in use, or the first connection to a task fails.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let mut open = Vec::new();
     for ports in &options.ports {
         let listener = TcpListener::bind((options.address, ports.here)).await;
         let listener = listener.with_context(|| format!("listen on port {} of this machine", ports.here))?;
         let page = format!("/skep/forward/{}?port={}", escape(&options.target), ports.there);
-        // Whoever mistypes a name should hear of it now, and not at the first connection.
+        // Connect once now, so that a mistyped name fails immediately rather than at the first connection.
         let (task, _) = upgrade(&page).await?;
         say!(
             "{} leads to port {} of {task}",

@@ -30,32 +30,32 @@ mod service;
 mod stats;
 
 const NAME: &str = "skep-gateway";
-/// Its tasks that are to run.
+/// The API path that lists the gateway's tasks whose desired state is running.
 const TASKS: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 const EMAIL: &str = "skep.gateway.email";
 const ACME: &str = "skep.gateway.acme";
-/// Ports in the container: a process that is not root opens them.
+/// The ports inside the container. They are unprivileged, because the gateway does not run as root.
 const HTTP: u16 = 8080;
 const HTTPS: u16 = 8443;
-/// Connections of a gateway that is replaced may last so long.
+/// How long a replaced gateway may keep serving its open connections.
 const DRAIN: &str = "10m";
-/// User and group of its processes: nobody else's.
+/// The gateway's user and group, which nothing else uses.
 const USER: &str = "65532:65532";
-/// Until `on` gives up waiting.
+/// How long `on` waits for the gateways to run.
 const DEADLINE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum GatewayCommand {
-    /// Answer HTTP and HTTPS on every node, by the labels of services; or change the settings
+    /// Route HTTP and HTTPS on every node, configured by service labels; or change the settings
     On(On),
     /// Switch the gateway off. Its settings and middlewares are kept
     Off,
-    /// Show which addresses lead to which services, and what is wrong with labels
+    /// Show the routes to services, and errors in their labels
     Ls(Output),
-    /// Show how many requests the gateway of this node answers, how fast, and how many fail
+    /// Show the request rate, latency and error rate of this node's gateway
     Stats(Output),
-    /// Show what would become of a request
+    /// Show how a request would be routed
     Test(Try),
     /// Define middlewares that the labels of all services may name
     Middleware {
@@ -67,15 +67,15 @@ pub enum GatewayCommand {
         #[command(subcommand)]
         command: CertificateCommand,
     },
-    /// Be the gateway's first process in its container
+    /// Run the gateway's supervisor, the first process in its container
     #[command(hide = true)]
     Run(Log),
-    /// Answer requests; started by the first process
+    /// Serve requests; started by the supervisor
     #[command(hide = true)]
     Work(Log),
 }
 
-/// What is not given stays as it is.
+/// Omitted options keep their current values.
 #[derive(Debug, Args)]
 pub struct On {
     /// Port for HTTP [default: 80]
@@ -96,8 +96,7 @@ pub struct On {
     /// Serve only services whose label traefik.constraint-label has this value
     #[arg(long, value_name = "VALUE")]
     constraint: Option<String>,
-    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, which a new gateway has, a label
-    /// that names a router is enough
+    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, the default of a new gateway, a label that names a router is enough
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     strict: Option<bool>,
     /// Discard the settings and middlewares from before 'skep gateway off'
@@ -203,7 +202,7 @@ fn settings(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     words.iter().map(one).collect()
 }
 
-/// The service with everything that users do not choose.
+/// The default spec of the gateway's service.
 fn fresh() -> Value {
     let port = |target: u16, published: u16| json!({"Protocol": "tcp", "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"});
     json!({
@@ -250,7 +249,7 @@ fn changed(mut spec: Value, options: &On, settings: &BTreeMap<String, String>) -
     spec
 }
 
-/// Until a gateway runs on every node that is to have one.
+/// Waits until a gateway runs on every node that should have one.
 async fn wait() -> anyhow::Result<()> {
     let began = Instant::now();
     let mut said = BTreeSet::new();

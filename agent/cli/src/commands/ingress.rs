@@ -16,7 +16,7 @@ use skep_model::api::ingress::{
 
 use super::show;
 
-/// How long a move may take until the node holds the address: it must have been seen to answer for some seconds.
+/// How long the target node may take to hold the address. It must first have been seen alive for a few seconds.
 const MOVE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take after that.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,18 +36,18 @@ pub enum IngressCommand {
         #[arg(short, long)]
         detach: bool,
     },
-    /// Show or set who may connect to published ports. A service's label skep.ingress.allow comes first
+    /// Show or set who may connect to published ports. A service's label skep.ingress.allow takes precedence
     Allow {
         /// Networks or addresses of clients, e.g. 10.0.0.0/8 192.168.1.7 fd00::/8
         #[arg(value_name = "NETWORK", conflicts_with = "all")]
         networks: Vec<String>,
-        /// Everybody
+        /// Allow all clients
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         output: Output,
     },
-    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 comes first
+    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 takes precedence
     Ipv6 {
         /// The new default for all services. No task restarts
         #[arg(value_parser = ["on", "off"])]
@@ -64,7 +64,7 @@ pub enum IngressCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum AddressCommand {
-    /// Add an address to the swarm: one node holds it, another one when that node dies
+    /// Add an address to the swarm. One node holds it, and another takes over when that node dies
     Add {
         /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
         #[arg(value_name = "ADDRESS/PREFIX")]
@@ -132,7 +132,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     }
 }
 
-/// The addresses as this node sees them held, written as clients write them: without prefix length.
+/// Fetches the floating IPs and their active nodes, as this node sees them. Strips the prefix lengths.
 async fn held() -> anyhow::Result<Vec<AddressStatus>> {
     let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
     for row in &mut addresses {
@@ -141,7 +141,7 @@ async fn held() -> anyhow::Result<Vec<AddressStatus>> {
     Ok(addresses)
 }
 
-/// Sets the networks if there are any; who may connect then.
+/// Sets the allowed networks unless `networks` is empty. Returns the current setting.
 async fn allow(networks: &[String]) -> anyhow::Result<AllowLists> {
     const PAGE: &str = "/skep/ingress/allow";
     if networks.is_empty() {
@@ -217,7 +217,7 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
     Ok(())
 }
 
-/// The previous holder carries the traffic until the provider has moved the address, so it must not be shut down earlier.
+/// The previous active node carries the traffic until the provider has moved the address, so it must not be shut down earlier.
 async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {

@@ -6,7 +6,7 @@ use skep_client::output::Format;
 
 use super::show;
 
-/// Name, version and licence in each line.
+/// Each line has a name, a version and a licence, separated by tabs.
 const PARTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 
 #[derive(Serialize)]

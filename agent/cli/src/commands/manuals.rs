@@ -16,7 +16,7 @@ const SHELLS: [(Shell, &str); 3] = [
     (Shell::Zsh, "zsh/vendor-completions/_skep"),
 ];
 
-/// Writes them below `share`, which stands for `/usr/share`.
+/// Writes the man pages and completions below `share`, which replaces `/usr/share`.
 ///
 /// # Errors
 /// When a file cannot be written.
@@ -34,7 +34,7 @@ pub fn run(share: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The command without what is hidden: shells would offer that, too.
+/// Copies the command without its hidden parts, which shells would otherwise complete too.
 fn offered(command: &Command) -> Command {
     let options = command.get_arguments().filter(|option| !option.is_hide_set());
     let commands = command.get_subcommands().filter(|command| !command.is_hide_set());
@@ -50,7 +50,7 @@ fn offered(command: &Command) -> Command {
     offered
 }
 
-/// clap wants names that last as long as the program, which ends soon.
+/// clap needs `'static` names. The leak is harmless, because the program exits soon.
 fn text(name: &str) -> &'static str {
     name.to_string().leak()
 }

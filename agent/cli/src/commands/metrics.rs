@@ -22,16 +22,16 @@ pub struct Options {
 
 #[derive(Debug, Subcommand)]
 pub enum MetricsCommand {
-    /// Have every node serve metrics
+    /// Serve metrics on every node
     On {
         /// Port, or address and port, on every node. It must be free there [default: 0.0.0.0:7946]
         #[arg(long, value_name = "[ADDR:]PORT")]
         listen: Option<String>,
-        /// Who may read them beside the swarm itself: networks, separated by commas, or all [default: private addresses]
+        /// Who may read them besides the swarm itself: comma-separated networks, or all [default: private addresses]
         #[arg(long, value_name = "NETWORKS")]
         allow: Option<String>,
     },
-    /// Serve no metrics any more
+    /// Stop serving metrics
     Off,
 }
 
@@ -50,7 +50,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     options.output.output.print(status.as_ref(), shown)
 }
 
-/// Returns when this node has heard of it.
+/// Changes the setting, and waits until this node has applied it.
 async fn switch(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
     let wanted: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
     let follows = async {

@@ -7,7 +7,7 @@ use super::show;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Show containers that ended, too
+    /// Also show containers that have exited
     #[arg(short, long)]
     all: bool,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -26,7 +26,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     options.output.print(containers, table)
 }
 
-/// Ids and names as short as commands take them.
+/// Shortens ids and names to forms that commands still accept.
 fn table(containers: Vec<ContainerInfo>) -> String {
     let rows = containers.iter().map(|row| {
         let id = row.id.get(..12).unwrap_or(&row.id);

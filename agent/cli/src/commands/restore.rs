@@ -22,7 +22,7 @@ pub struct Options {
     /// Read the backup key from this file, instead of from standard input
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Change nothing: only check that the file is whole and that the key opens it. Needs no agent
+    /// Change nothing: only check that the file is intact and that the key opens it. Needs no agent
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub async fn reconnect(manager: String, addresses: Addresses) -> anyhow::Result<
     Ok(())
 }
 
-/// The key is no option, because other users can read a command line.
+/// The key is not a command-line option, because other users can read a command line.
 fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
     if let Some(path) = path {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;

@@ -69,7 +69,7 @@ pub fn encryption(response: &Encryption) -> String {
     }
 }
 
-/// Join tokens that end.
+/// Formats the join tokens that have a limit.
 pub fn join_tokens(tokens: &[TokenInfo]) -> String {
     let rows = tokens.iter().map(|token| {
         [
@@ -92,7 +92,7 @@ pub fn settings(settings: &[Setting]) -> String {
     shown.to_string()
 }
 
-/// Who holds which address.
+/// Formats each floating IP with its active node.
 pub fn ingress(addresses: &[AddressStatus]) -> String {
     let has_provider = addresses.iter().any(|row| row.provider.is_some());
     let mut header = vec!["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
@@ -121,7 +121,7 @@ pub fn provider(info: Option<&ProviderInfo>) -> String {
     }
 }
 
-/// What was asked for, and who may hold what.
+/// Formats the configured floating IPs, and the nodes that may hold each.
 pub fn ingress_addresses(addresses: &[AddressInfo]) -> String {
     let rows = addresses.iter().map(|row| {
         [

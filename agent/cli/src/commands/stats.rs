@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Print the figures once, and end
+    /// Print the figures once, and exit
     #[arg(long)]
     no_stream: bool,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -41,7 +41,7 @@ struct Row {
     written: Option<u64>,
 }
 
-/// Goes on until it is interrupted, if a person looks.
+/// On a terminal, refreshes until interrupted.
 ///
 /// # Errors
 /// When the agent cannot be reached, or this node is no manager.

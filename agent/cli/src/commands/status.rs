@@ -14,13 +14,13 @@ use skep_model::api::status::{Count, Status, SwarmStatus};
 
 use super::show::{rows_of, table};
 
-/// A terminal of 24 lines of 80 characters, with the prompt.
+/// The output fits a terminal of 24 by 80 characters, including the prompt.
 const LINES: usize = 23;
 const WIDTH: usize = 80;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Also list this node's tasks, the other nodes, and all that is wrong
+    /// Also list this node's tasks, the other nodes, and all problems
     #[arg(short, long)]
     pub all: bool,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -42,7 +42,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     })
 }
 
-/// The agent serves no API beside an Engine that is in Swarm mode. Whoever asks should read that before anything else.
+/// Replaces a connection error with a better one if the Engine is in Swarm mode, because the agent serves no API then.
 async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::of_engine(engine);
     let engine = Engine::new(socket.clone());
@@ -56,19 +56,19 @@ async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     };
     match complaint.await {
         Ok(Some(complaint)) => anyhow!(complaint),
-        // Only root can read the table of a move.
+        // Only root can read a migration's port forwarding table.
         Ok(None) | Err(_) => anyhow!(in_swarm_mode(&socket)),
     }
 }
 
-/// In at most so many lines of a terminal.
+/// Formats the summary in at most `limit` terminal lines.
 fn screen(status: &Status, limit: usize) -> String {
     let findings = &status.findings;
     let facts = facts(status);
     let mut lines = vec![head(status, findings.first())];
     lines.extend(findings.first().and_then(fix));
     let used: usize = lines.iter().chain(&facts).map(|line| rows(line)).sum();
-    // An empty line, and the one that counts what is left out.
+    // Reserve an empty line, and the line that counts the omitted findings.
     let mut left = limit.saturating_sub(used + 2);
     let mut others = findings.iter().skip(1);
     while let Some(finding) = others.next() {
@@ -144,7 +144,7 @@ fn facts(status: &Status) -> Vec<String> {
     facts.lines().map(|line| line.trim_end().to_string()).collect()
 }
 
-/// What few people look for.
+/// The extra output of `--all`.
 fn details(status: &Status) -> String {
     let Some(member) = status.swarm.member() else {
         let node = status.swarm.node_id().map(|node_id| ["node", node_id]);

@@ -12,13 +12,13 @@ use skep_model::api::net::{Encryption, SetEncryption, Tunnel};
 use super::token::{self, TokenCommand};
 use super::{restore, show};
 
-/// How long other nodes may take to learn a new key; one that is away is not waited for.
+/// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
 const REKEY_DEADLINE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum SwarmCommand {
-    /// Show which overlay networks are encrypted, or say which shall be
+    /// Show or set which overlay networks are encrypted
     Encrypt {
         which: Option<Which>,
         /// With "asked": accept unencrypted traffic between public addresses, and stop warning about it
@@ -32,7 +32,7 @@ pub enum SwarmCommand {
         #[command(flatten)]
         addresses: skep_client::restore::Addresses,
     },
-    /// Join tokens with an end: a number of uses, a time, or both
+    /// Manage join tokens that are limited by number of uses, by time, or both
     Token {
         #[command(subcommand)]
         command: TokenCommand,
@@ -85,10 +85,10 @@ async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Begins, and waits until the old key is gone.
+/// Starts a key rotation, and waits until the old key is gone.
 ///
 /// # Errors
-/// When there is no key in use, or other nodes do not take the new one.
+/// No key is in use, or other nodes do not adopt the new one.
 pub async fn rekey() -> anyhow::Result<()> {
     skep_client::post_empty::<IgnoredAny>("/skep/net/rekey").await?;
     say_error!("new keys are made; the old ones go when every node uses the new ones, in about ten seconds");

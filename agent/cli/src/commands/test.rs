@@ -26,11 +26,11 @@ use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
 use self::shown::{ClientAddress, Entry, Results, shown};
 use super::objects::{Node, Task};
 
-/// Until all containers have said what they found.
+/// How long to wait for the results of all containers.
 const DEADLINE: Duration = Duration::from_secs(40);
-/// Until the hosts know why something does not work: they test the network to their neighbours four times a minute.
+/// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times a minute.
 const REASONS: Duration = Duration::from_secs(30);
-/// Until all of it is gone.
+/// How long the removal of the test's services and networks may take.
 const REMOVAL: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -43,13 +43,13 @@ pub enum TestCommand {
         #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
         egress: Option<String>,
     },
-    /// Be a container of the test
+    /// Run as a container of the test
     #[command(hide = true)]
     Peer(Peer),
 }
 
 /// # Errors
-/// When something does not work, or the test cannot be made.
+/// A check fails, or the test cannot be run.
 pub async fn run(command: TestCommand) -> anyhow::Result<()> {
     match command {
         TestCommand::Peer(peer) => peer::run(peer).await,
@@ -66,7 +66,7 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 
 async fn network(egress: Option<String>) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    // Of an earlier test that was killed.
+    // Remove the leftovers of an earlier test that was killed.
     remove().await?;
     let results = tokio::select! {
         results = test(egress) => results,
@@ -168,7 +168,7 @@ async fn start(
     create("/services/create", &service).await
 }
 
-/// What the nodes say to be wrong with them, as soon as one of them says anything.
+/// Waits until any node reports a problem, and returns the nodes' status messages.
 async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
     let began = Instant::now();
     loop {
@@ -184,7 +184,7 @@ async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
     }
 }
 
-/// Asks a published port so often that most containers get their turn.
+/// Connects to a published port often enough to reach most containers.
 async fn enter(node: String, address: SocketAddr, own: IpAddr, count: usize) -> Entry {
     let answers = join_all((0..2 * count).map(|_| peer::ask(address))).await;
     let verdicts = answers
@@ -237,7 +237,7 @@ fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
     })
 }
 
-/// What the containers have printed so far.
+/// The reports that the containers have printed so far.
 async fn found() -> anyhow::Result<Vec<Found>> {
     let mut found = Vec::new();
     for service in [PLAIN, ENCRYPTED] {
@@ -251,7 +251,7 @@ async fn found() -> anyhow::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// Lines of a log as Docker sends it: each piece has a header of 8 bytes, with its length at the end.
+/// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its length.
 fn lines(mut log: &[u8]) -> Vec<Vec<u8>> {
     let mut text = Vec::new();
     while let Some((header, rest)) = log.split_first_chunk::<8>() {
@@ -263,7 +263,7 @@ fn lines(mut log: &[u8]) -> Vec<Vec<u8>> {
     text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
 }
 
-/// Which container has which address, and why some have not started.
+/// Records which container has which address, and why some have not started.
 async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()> {
     let names: BTreeMap<String, String> = nodes
         .iter()
@@ -295,7 +295,7 @@ async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Removes all that a test made. Networks go once no container is on them.
+/// Removes everything that a test created. A network can be removed only when no container is attached.
 async fn remove() -> anyhow::Result<()> {
     let began = Instant::now();
     loop {

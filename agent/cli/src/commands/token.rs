@@ -68,7 +68,7 @@ async fn create(role: &str, limits: Limits) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In the words of `docker swarm join-token`.
+/// Uses the wording of `docker swarm join-token`.
 fn instructions(role: &str, made: &TokenCreated) -> String {
     format!(
         "To add a {role} to this swarm, run the following command:\n\n    docker swarm join --token {} {}\n",

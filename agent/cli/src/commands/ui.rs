@@ -1,5 +1,4 @@
-//! `skep ui`: prints a link to the live page (Skep's web UI), with hints about certificates and SSH. `skep ui on` and `off` switch the
-//! page on and off.
+//! `skep ui`: prints a link to the dashboard, with hints about certificates and SSH. `skep ui on` and `off` switch the dashboard on and off.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use skep_host::{say, say_error};
 use skep_model::api::ui::{SetUi, UiLink, UiStatus};
 use tokio::time::{Instant, sleep};
 
-/// How long the page may take to come up.
+/// How long the dashboard may take to start.
 const START: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(200);
 
@@ -36,7 +35,7 @@ pub struct Link {
 
 #[derive(Debug, Subcommand)]
 pub enum UiCommand {
-    /// Have every manager serve the live page
+    /// Serve the dashboard on every manager
     On {
         /// Address and port, e.g. 0.0.0.0:2378 for all addresses of each manager [default: 127.0.0.1:2378]
         #[arg(long, value_name = "ADDRESS[:PORT]")]
@@ -45,7 +44,7 @@ pub enum UiCommand {
         #[arg(long)]
         allow_changes: bool,
     },
-    /// Serve it no longer; links that were printed are invalid from now on
+    /// Stop serving the dashboard, and invalidate all links
     Off,
 }
 
@@ -82,7 +81,7 @@ async fn link(time: &str, can_change: bool) -> anyhow::Result<UiLink> {
     skep_client::post_empty(&format!("/skep/ui/link/{}/{kind}", escape(time))).await
 }
 
-/// Waits until this node does. What keeps it from that is an error.
+/// Waits until this node serves the dashboard. Fails if the node reports a problem.
 async fn served() -> anyhow::Result<()> {
     let end = Instant::now() + START;
     loop {

@@ -1,5 +1,4 @@
-//! `skep upgrade status` and `finish`. They print the swarm's level (the version of its rules) and the nodes that need a newer Skep.
-//! `control/src/leader/upgrade.rs` raises the level automatically.
+//! `skep upgrade status` and `finish`. They print the swarm's feature level and the nodes that need a newer Skep. `control/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;
 use skep_host::say;
@@ -14,7 +13,7 @@ pub enum UpgradeCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, this node is no manager, or a node holds the level back.
+/// The agent is unreachable, this node is not a manager, or a node does not support the new level.
 pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
     let answer = match command {
         UpgradeCommand::Status => skep_client::get("/skep/upgrade").await?,

@@ -40,15 +40,15 @@ pub enum VolumeCommand {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only for the last changes
+    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only while the last changes are copied
     Move(moving::MoveOptions),
-    /// List the moves that are under way, and the last ones
+    /// List the current and the recent moves
     Moves(Output),
-    /// End a move, a backup, a restore or a test. The data and its tasks stay where they were
+    /// Cancel a move, a backup, a restore or a test. The data and its tasks stay where they were
     Cancel {
         #[arg(required_unless_present = "all")]
         volume: Option<String>,
-        /// End all moves and jobs
+        /// Cancel all moves and jobs
         #[arg(long, conflicts_with = "volume")]
         all: bool,
     },
@@ -103,7 +103,7 @@ pub enum VolumeCommand {
     },
     /// Remove old backups now. Skep also does that once a day
     Prune,
-    /// List the backups, restores and tests that are under way, and the last ones
+    /// List the current and the recent backups, restores and tests
     Jobs(Output),
     /// Work on the repository of backups; started by the agent
     #[command(hide = true)]
@@ -111,7 +111,7 @@ pub enum VolumeCommand {
     /// Send, receive or measure the contents of volumes; started by the agent
     #[command(hide = true)]
     Transfer(Log),
-    /// Renew the leases of volumes, and freeze tasks whose lease has run out; started by the agent
+    /// Renew the leases of volumes, and freeze tasks whose lease has expired; started by the agent
     #[command(hide = true)]
     Watchdog { state_dir: PathBuf, run_dir: PathBuf },
     /// Freeze containers for a backup or a copy; started by the agent
@@ -146,7 +146,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             .print_unsorted(moving::all().await?, render::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
-            // A job that cannot be cancelled must not keep the moves from ending.
+            // Cancel the moves first, so that a job that cannot be cancelled does not prevent that.
             let has_moves = moving::cancel(volume).await?;
             let has_jobs = jobs::cancel(volume).await?;
             anyhow::ensure!(

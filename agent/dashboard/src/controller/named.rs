@@ -21,12 +21,12 @@ use tokio::time::timeout;
 
 use crate::Named;
 
-/// For all names together.
+/// The timeout for resolving all names, which are looked up concurrently.
 const LOOKUP: Duration = Duration::from_secs(2);
-/// Names that are looked up at most.
+/// The maximum number of names that are looked up.
 const LOOKUPS: usize = 50;
 
-/// Looks at each handshake, so that renewed certificates are used at once and nothing runs while nobody opens the page.
+/// Returns a resolver that looks up the certificate at each handshake. So renewed certificates are used at once, and nothing runs while nobody opens the dashboard.
 pub fn named(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> Named {
     let known = Mutex::new(Known::new());
     Arc::new(move |name| {
@@ -36,7 +36,7 @@ pub fn named(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> Named 
     })
 }
 
-/// The certificate for a name and its key, in PEM. `now`: Unix seconds.
+/// Returns the certificate for a name and its key, in PEM. `now` is in Unix seconds.
 fn fitting(state: &ClusterState, known: &mut Known, name: &str, now: i64) -> Option<String> {
     let mut all = valid(state, known, now);
     all.retain(|(_, names, _)| covers(names, name));
@@ -45,7 +45,7 @@ fn fitting(state: &ClusterState, known: &mut Known, name: &str, now: i64) -> Opt
     String::from_utf8(secret.spec.data.to_vec()).ok()
 }
 
-/// Each with its names and its end.
+/// Returns the valid certificates, each with its names and its expiry time.
 fn valid(state: &ClusterState, known: &mut Known, now: i64) -> Vec<(Stored, Names, i64)> {
     let stored = stock(state, known).certificates.into_iter();
     let usable = stored.filter(|stored| !stored.acme.as_deref().is_some_and(is_staging));
@@ -58,7 +58,7 @@ fn valid(state: &ClusterState, known: &mut Known, now: i64) -> Vec<(Stored, Name
         .collect()
 }
 
-/// The first name of such a certificate that leads to the page. `listen`: where managers serve it.
+/// Returns the first name in a valid certificate that resolves to the dashboard. `listen` is the address on which managers serve it.
 pub async fn name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<String> {
     let names = candidates(state, now);
     let places = places(state, listen.ip());
@@ -70,7 +70,7 @@ pub async fn name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<
     join_all(looked_up).await.into_iter().flatten().next()
 }
 
-/// A wildcard stands for the names of the managers.
+/// The names in all valid certificates. A wildcard is expanded with the host names of the managers.
 fn candidates(state: &ClusterState, now: i64) -> BTreeSet<String> {
     let managers = state.nodes.values().filter(|node| is_manager(node));
     let managers: Vec<&str> = managers.map(|node| node_name(node)).collect();
@@ -91,7 +91,7 @@ fn candidates(state: &ClusterState, now: i64) -> BTreeSet<String> {
         .collect()
 }
 
-/// Addresses at which a manager answers.
+/// The addresses at which a manager serves the dashboard.
 fn places(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
     if !listen.is_unspecified() {
         return BTreeSet::from([listen]);
@@ -122,7 +122,7 @@ mod tests {
 
     const YEAR: i64 = 365 * 24 * 3600;
 
-    /// A swarm with one manager and these certificates: each is valid until a year.
+    /// A swarm with one manager and these certificates, each given as a name and its year of expiry.
     fn state(certificates: &[(&str, i32)]) -> ClusterState {
         let mut state = ClusterState::default();
         let node = Node {

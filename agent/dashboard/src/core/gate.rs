@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 
 use super::update::Order;
 
-/// What becomes of a request that may pass.
+/// How an allowed request is forwarded to the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// The answer goes back as it is. With the path and query to ask for.
+    /// Forwards the request to this path and query, and returns the response unchanged.
     Whole(String),
-    /// The answer goes back without what `hide.rs` leaves out.
+    /// Forwards the request, and redacts the response with `hide.rs`.
     Hidden(String),
-    /// The request changes a service, as far as `update.rs` allows.
+    /// Updates a service, within the limits of `update.rs`.
     Update(Order),
 }
 
@@ -25,10 +25,10 @@ pub enum Refusal {
     ReadOnly,
 }
 
-/// `path`: behind `/api`. `query`: as it came.
+/// Checks a request against the allow list. `path` is the part after `/api`, and `query` is the raw query string.
 ///
 /// # Errors
-/// Why the API is not asked.
+/// Fails if the request is not allowed.
 pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Way, Refusal> {
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let target = |query: &str| match query {
@@ -38,7 +38,7 @@ pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Wa
     match (method, segments.as_slice()) {
         ("GET", ["skep", "watch"]) => Ok(Way::Whole(target(&format!("changes={can_change}")))),
         ("GET", ["events"]) => Ok(Way::Whole(target(&of_the_swarm(query)))),
-        // No query: a filter would tell whether a guess of a hidden label is right.
+        // Queries are rejected, because a filter would let the client test guesses of a redacted label.
         (
             "GET",
             ["services" | "tasks" | "nodes" | "networks"]
@@ -62,7 +62,7 @@ pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Wa
     }
 }
 
-/// `None`: the query has an option that the page does not use.
+/// Parses an update request. Returns `None` if the query has an option that the dashboard does not use.
 fn order(service: &str, query: &str) -> Option<Order> {
     let (version, is_rollback) = match query.strip_suffix("&rollback=previous") {
         Some(version) => (version, true),
@@ -75,7 +75,7 @@ fn order(service: &str, query: &str) -> Option<Order> {
     })
 }
 
-/// Events of this node's containers show commands that were run in them. Those of the swarm do not.
+/// Restricts an events query to swarm events. Container events would reveal the commands that were run in this node's containers.
 fn of_the_swarm(query: &str) -> String {
     let is_time = |pair: &&str| ["since=", "until="].iter().any(|key| pair.starts_with(key));
     let times = query.split('&').filter(is_time).map(String::from);

@@ -1,13 +1,11 @@
-//! Removes possibly secret values from API answers before the live page gets them. This file removes commands, arguments and health
-//! checks. For environment variables, labels and driver options, it removes only the values. A container spec keeps only the fields
-//! listed here.
+//! Redacts possibly secret values in API responses before the dashboard gets them. Commands, arguments and health checks are redacted completely. Environment variables, labels and driver options keep their names, but lose their values. A container spec keeps only the fields listed here.
 
 use serde_json::Value;
 
-/// Stands in for what is left out.
+/// The placeholder for a redacted value.
 pub const HIDDEN: &str = "(hidden)";
 
-/// The members of a `ContainerSpec` whose texts are shown. Labels and options within them are hidden as everywhere else.
+/// The fields of a `ContainerSpec` that are not redacted. Labels and options inside them are still redacted, as everywhere else.
 const OF_A_CONTAINER: [&str; 16] = [
     "CapabilityAdd",
     "CapabilityDrop",
@@ -29,7 +27,7 @@ const OF_A_CONTAINER: [&str; 16] = [
 /// The labels that `docker stack deploy` sets. Any other label may hold a password, whatever its name.
 const STACK_LABELS: [&str; 2] = ["com.docker.stack.namespace", "com.docker.stack.image"];
 
-/// Goes through a whole answer.
+/// Redacts an API response recursively.
 pub fn hide(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(hide),
@@ -67,7 +65,7 @@ fn all_but(shown: &[&str], object: &mut Value) {
     }
 }
 
-/// Hides every text within the value.
+/// Redacts every string within the value.
 fn texts(value: &mut Value) {
     match value {
         Value::String(text) => *text = HIDDEN.to_string(),

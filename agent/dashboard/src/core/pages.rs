@@ -1,6 +1,6 @@
-//! Maps a path to one of the page's embedded files and its content type.
+//! Maps a URL path to one of the dashboard's embedded files and its content type.
 
-/// What is in `pages/`, by path.
+/// The contents of the files in `pages/`, by path.
 const PAGES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
 const INDEX: &str = "index.html";
 
@@ -10,7 +10,7 @@ pub struct Page {
     pub content: &'static [u8],
 }
 
-/// `path` begins with a slash. Each object of the swarm has a path below `/view/`, and the first page shows them all.
+/// Returns the file for `path`, which begins with a slash. Each swarm object has a path below `/view/`, and all these paths map to the index page.
 pub fn page(path: &str) -> Option<Page> {
     let name = match path.trim_start_matches('/') {
         "" | "view" => INDEX,

@@ -12,7 +12,7 @@ const HEAD: usize = 10;
 /// What a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Unix seconds.
+    /// The expiry time in Unix seconds.
     pub until: i64,
     pub can_change: bool,
 }
@@ -25,11 +25,11 @@ pub enum Refusal {
     Expired,
 }
 
-/// Signs tokens and checks them.
+/// Signs and verifies tokens.
 pub struct Key(hmac::Key);
 
 impl Key {
-    /// `pem`: what all managers have, and nobody else.
+    /// Derives the key from `pem`, a secret that only the managers share.
     pub fn new(pem: &str) -> Key {
         let secret = digest::digest(&digest::SHA256, format!("skep ui: links\n{pem}").as_bytes());
         Key(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()))
@@ -43,10 +43,10 @@ impl Key {
         URL_SAFE_NO_PAD.encode(token)
     }
 
-    /// `now`: Unix seconds.
+    /// Verifies a token. `now` is in Unix seconds.
     ///
     /// # Errors
-    /// Why the token allows nothing.
+    /// Fails if the token is invalid or has expired.
     pub fn check(&self, token: &str, now: i64) -> Result<Grant, Refusal> {
         let bytes = URL_SAFE_NO_PAD.decode(token.trim());
         let bytes = bytes.map_err(|_| Refusal::Invalid)?;

@@ -7,9 +7,9 @@ use serde_json::Value;
 use super::hide::hide;
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
-/// Places in the specification.
+/// JSON pointers to the fields of the spec that the dashboard may change.
 const OPEN: [&str; 3] = ["/Mode/Replicated/Replicas", IMAGE, "/TaskTemplate/ForceUpdate"];
-/// Places that the `docker` command changes together with the image.
+/// JSON pointers to the fields that the `docker` command changes together with the image.
 const WITH_THE_IMAGE: [&str; 2] = [
     "/Labels/com.docker.stack.image",
     "/TaskTemplate/Placement/Platforms",
@@ -19,14 +19,14 @@ const WITH_THE_IMAGE: [&str; 2] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     pub service: String,
-    /// Of the service, as the page has read it.
+    /// The version of the service that the dashboard read.
     pub version: u64,
-    /// The service goes back to its previous specification, whatever the body says.
+    /// Whether to roll back to the previous spec, regardless of the body.
     pub is_rollback: bool,
 }
 
 impl Order {
-    /// The path and query to ask the API for.
+    /// The path and query of the API request.
     pub fn target(&self) -> String {
         let rollback = if self.is_rollback {
             "&rollback=previous"
@@ -58,16 +58,16 @@ pub enum Refusal {
     Rollback,
 }
 
-/// The service's specification with what `asked` changes. `asked` was made from one that `hide.rs` had its hands on.
+/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that `hide.rs` had redacted.
 ///
 /// # Errors
-/// If something else would change.
+/// Fails if the version is outdated, or if the request would change anything that the dashboard may not change.
 pub fn update(service: &Value, asked: &Value, order: &Order) -> Result<Value, Refusal> {
     if service["Version"]["Index"].as_u64() != Some(order.version) {
         return Err(Refusal::Outdated);
     }
     let (spec, previous) = (&service["Spec"], &service["PreviousSpec"]);
-    // The previous specification may have a mount or a secret that was taken away on purpose. The API refuses if there is none.
+    // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous spec, the API rejects the rollback.
     if order.is_rollback && !previous.is_null() {
         let rest = |spec| without(&without(spec, &OPEN), &WITH_THE_IMAGE);
         if rest(previous) != rest(spec) || repository(previous) != repository(spec) {
@@ -93,10 +93,10 @@ pub fn update(service: &Value, asked: &Value, order: &Order) -> Result<Value, Re
     Ok(made)
 }
 
-/// The specification's image without its tag and digest, and without Docker Hub's default prefixes.
+/// Returns the spec's image without its tag and digest, and without Docker Hub's default prefixes.
 fn repository(spec: &Value) -> Option<&str> {
     let image = spec.pointer(IMAGE)?.as_str()?;
-    // An image's id names no repository.
+    // An image id does not name a repository.
     if image.starts_with("sha256:") {
         return Some(image);
     }
@@ -124,7 +124,7 @@ fn without(spec: &Value, places: &[&str]) -> Value {
     rest
 }
 
-/// Null: removes it. A place whose surroundings are missing stays so: a global service has no number of tasks.
+/// Sets a field, or removes it if `value` is null. Does nothing if the parent object is missing: for example, a global service has no replica count.
 fn put(spec: &mut Value, place: &str, value: Value) {
     let Some((around, name)) = place.rsplit_once('/') else {
         return;

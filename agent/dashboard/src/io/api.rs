@@ -1,4 +1,4 @@
-//! Sends requests to this node's API. A streamed answer ends when the browser disconnects or the browser's session ends.
+//! Sends requests to this node's API. A streamed response ends when the browser disconnects or the browser's session ends.
 
 use std::io;
 use std::path::Path;
@@ -14,13 +14,13 @@ use skep_common::http::speak;
 use tokio::net::UnixStream;
 use tokio::time::{Sleep, sleep};
 
-/// The body of an answer. Dropping the body closes the connection.
+/// The body of an API response. Dropping the body closes the connection.
 pub struct Answered {
     body: Incoming,
     end: Pin<Box<Sleep>>,
 }
 
-/// `session` is the time that is left of the browser's session. The body ends after that time.
+/// Sends a request. `session` is the remaining time of the browser's session. The response body ends after that time.
 pub async fn ask(
     socket: &Path,
     request: Request<Full<Bytes>>,

@@ -13,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use skep_common::chain;
 
-/// Answers certificates and their key in PEM for a host name; `None`: there are none for it.
+/// Returns the certificate chain and key in PEM form for a host name, or `None` if there are none.
 pub type Named = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum CertificateError {
     Unfit(#[from] rustls::Error),
 }
 
-/// Chooses the certificate by the name that the browser asks for.
+/// Selects the certificate by the browser's server name (SNI).
 struct Chooser {
     named: Named,
     own: Arc<CertifiedKey>,
@@ -32,7 +32,7 @@ struct Chooser {
 
 impl fmt::Debug for Chooser {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Chooser").finish_non_exhaustive()
+        formatter.debug_struct("CertResolver").finish_non_exhaustive()
     }
 }
 
@@ -42,7 +42,7 @@ impl ResolvesServerCert for Chooser {
         let known = (self.named)(name).and_then(|pem| {
             let read = read(&pem);
             read.inspect_err(
-                |error| tracing::warn!(error = %chain(error), name, "a certificate for the live page"),
+                |error| tracing::warn!(error = %chain(error), name, "cannot load a certificate for the live page"),
             )
             .ok()
         });
@@ -50,8 +50,7 @@ impl ResolvesServerCert for Chooser {
     }
 }
 
-/// `pem`: certificates, then the key; for all names that `named` does not know. Browsers open only a few connections of HTTP/1 to a host,
-/// and streams would take them all: so HTTP/2.
+/// Builds the TLS config. `pem` contains the default certificate chain, followed by its key. It is used for all names that `lookup` does not know. HTTP/2 is offered because browsers open only a few HTTP/1 connections per host, and streaming responses would use them all.
 pub fn config(pem: &str, named: Named) -> Result<Arc<ServerConfig>, CertificateError> {
     let own = Arc::new(read(pem)?);
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));

@@ -1,4 +1,4 @@
-//! Answers one request, with a page or with the API's answer.
+//! Handles one request: serves a static file, or forwards the request to the API.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -26,24 +26,24 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 type Answer = Result<Response<Body>, Refused>;
 
-/// What all connections share.
+/// The state that all connections share.
 pub struct Server {
     pub key: Key,
     pub allows_changes: bool,
     pub api: PathBuf,
 }
 
-/// An answer that says why there is no other.
+/// An error response.
 struct Refused {
     status: StatusCode,
     message: String,
 }
 
-/// Bytes of a request.
+/// The max size of a request body, in bytes.
 const REQUEST: usize = 1 << 20;
-/// Bytes of an answer that is read whole.
+/// The max size of a buffered API response, in bytes.
 const ANSWER: usize = 64 << 20;
-/// A connection ends this long after its last request, also if the token is valid for longer.
+/// A connection is closed this long after its last request, even if the token is valid for longer.
 const LONGEST_STAY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const HEADERS: [(&str, &str); 7] = [
@@ -101,7 +101,7 @@ fn refusal(status: StatusCode, message: impl ToString) -> Refused {
     }
 }
 
-/// Browsers keep files, and ask each time whether they are still the same.
+/// Serves an embedded file. Browsers cache it, and revalidate it with the ETag on every use.
 fn file(path: &str, headers: &HeaderMap) -> Answer {
     let page = page(path).ok_or_else(|| refusal(StatusCode::NOT_FOUND, "page not found"))?;
     let digest = digest::digest(&digest::SHA256, page.content);
@@ -123,7 +123,7 @@ fn unauthorized(refused: Refusal) -> Refused {
     refusal(StatusCode::UNAUTHORIZED, refused)
 }
 
-/// What the token allows. It is no cookie: browsers send those to all ports of a host, where services answer.
+/// Returns what the bearer token allows. The token is not a cookie, because browsers send cookies to all ports of a host, including those of services.
 fn session(server: &Server, headers: &HeaderMap) -> Result<Grant, Refused> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer "));
@@ -190,14 +190,14 @@ async fn updated(node: &Node<'_>, order: &Order, asked: &Value) -> Result<Value,
     })
 }
 
-/// This node's API, as long as the session goes on.
+/// A client for this node's API. Its responses end when the browser's session ends.
 struct Node<'a> {
     server: &'a Server,
     session: Duration,
 }
 
 impl Node<'_> {
-    /// Only the answer's type is passed on with it.
+    /// Sends a request. All response headers except `Content-Type` are dropped.
     async fn ask(&self, method: &Method, target: &str, body: Bytes) -> Result<Response<Answered>, Refused> {
         let silent = |error: BoxError| {
             let text = format!("the agent of this node does not answer: {error}");
@@ -238,7 +238,7 @@ where
     Ok(read.to_bytes())
 }
 
-/// Unix seconds.
+/// The current time in Unix seconds.
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)

@@ -24,7 +24,7 @@ fn made(name: &str) -> String {
     certificate.pem() + &key.serialize_pem()
 }
 
-/// A handshake of a browser that knows only this certificate.
+/// Returns whether the handshake succeeds for a browser that trusts only this certificate.
 async fn shakes_hands(address: SocketAddr, name: &'static str, known: &str) -> bool {
     connect(address, name, known, b"http/1.1").await.is_ok()
 }
@@ -93,7 +93,7 @@ fn start() -> (SocketAddr, String) {
     (address, pem)
 }
 
-/// Asks for a path that the gate refuses, and returns the status: 404 with a valid token, and 401 without.
+/// Requests a path that is not allowed, and returns the status: 404 with a valid token, and 401 without.
 async fn status(stream: &mut TlsStream<TcpStream>, token: &str) -> String {
     let request = format!("GET /api/swarm HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -132,12 +132,12 @@ async fn a_connection_without_a_token_is_closed_in_every_state() {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     http2.write_all(preface).await.unwrap();
     http2.read_u8().await.unwrap();
-    // No other time limit of the server is over by then.
+    // No other timeout of the server has expired by then.
     tokio::time::pause();
     tokio::time::advance(visit::WITHOUT_TOKEN + FAREWELL).await;
     tokio::time::resume();
     let closed = async {
-        // A connection may end with a reset, or without TLS's farewell.
+        // A connection may end with a reset, or without a TLS close_notify.
         drop(silent.read_to_end(&mut Vec::new()).await);
         drop(refused.read_to_end(&mut Vec::new()).await);
         drop(http2.read_to_end(&mut Vec::new()).await);

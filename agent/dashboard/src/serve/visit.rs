@@ -9,22 +9,22 @@ use skep_common::limiter::{Limits, Place, Places};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// For connections that have shown a valid token, and once more for all others.
+/// The connection limits. They apply separately to authenticated and unauthenticated connections.
 const CONNECTIONS: Limits = Limits {
     in_all: 256,
     of_one: 64,
     grace: Duration::ZERO,
 };
-/// How long a connection stays without a valid token. A browser loads the page's files before it shows one.
+/// How long a connection may stay open without a valid token. A browser loads the dashboard's files before it sends a token.
 pub const WITHOUT_TOKEN: Duration = Duration::from_secs(5);
 
-/// The places of all connections.
+/// Limits the number of connections.
 pub struct Visits {
     strangers: Places,
     guests: Places,
 }
 
-/// One connection.
+/// The permit of one connection.
 pub struct Visit {
     client: IpAddr,
     guests: Places,
@@ -62,7 +62,7 @@ impl Visits {
 }
 
 impl Visit {
-    /// A request has shown a token that is valid for this long.
+    /// Records that a request presented a token that is valid for this long.
     pub fn admit(&self, valid: Duration) {
         self.standing.send_modify(|standing| {
             if !standing.has_shown_token {
@@ -74,7 +74,7 @@ impl Visit {
         });
     }
 
-    /// Returns when the connection has been without a valid token for too long, and `grace` longer.
+    /// Waits until `grace` after the connection has expired for lack of a valid token.
     pub async fn overdue(&self, grace: Duration) {
         let until = || self.standing.borrow().until + grace;
         while Instant::now() < until() {
@@ -82,7 +82,7 @@ impl Visit {
         }
     }
 
-    /// Returns when the connection must make room for another one.
+    /// Waits until the connection is evicted in favor of another one.
     pub async fn pushed_out(&self) {
         let mut standing = self.standing.subscribe();
         loop {

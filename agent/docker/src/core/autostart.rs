@@ -3,11 +3,11 @@
 //!
 //! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error text.
 
-/// Begins the driver's error, and every other message, about a node that has no data plane.
+/// The prefix of the driver's error, and of every other message, about a node without a data plane.
 pub const NOT_UP: &str = "the network of this node is not up";
-/// The driver's error when the data plane is there but does not work yet.
+/// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
-/// Parts of Docker's errors when the agent was away: Docker did not find the driver, or could not connect to its socket.
+/// Substrings of Docker's errors while the agent was down: Docker did not find the driver, or could not connect to its socket.
 const AGENT_AWAY: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];
 
 /// A container that has run before and does not run now.

@@ -1,6 +1,6 @@
 //! The state of a task's container, as the Docker Engine reports it.
 
-/// What the Engine's health check last said about a container.
+/// The latest result of a container's health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// There is no check.
@@ -12,7 +12,7 @@ pub enum Health {
     Unhealthy,
 }
 
-/// Where a container is in its life.
+/// A container's lifecycle state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
     Created,

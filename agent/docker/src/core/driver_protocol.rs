@@ -1,5 +1,4 @@
-//! The JSON requests and answers between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby
-//! libnetwork/drivers/remote/api/api.go). `network/core/records.rs` and `network/driver.rs` decide what the driver answers.
+//! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby libnetwork/drivers/remote/api/api.go). `network/core/records.rs` and `network/driver.rs` build the responses.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +100,7 @@ pub struct CreateEndpoint {
     pub options: Option<Map<String, Value>>,
 }
 
-/// An endpoint's addresses. Docker sets some in its request. The driver's answer may set only the fields that Docker left empty.
+/// An endpoint's addresses. Docker sets some in its request. The driver's response may set only the fields that Docker left empty.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Interface {

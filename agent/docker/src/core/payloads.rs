@@ -8,10 +8,10 @@ use skep_orchestrator::payload::references;
 use skep_orchestrator::template::spec::{ExpandError, expand_spec};
 use skep_orchestrator::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
 
-/// The folder for secrets without an absolute path.
+/// Directory for secrets whose target is not an absolute path.
 const SECRETS: &str = "/run/secrets";
 
-/// One file, as the container sees it.
+/// A secret or config file, as the container sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PayloadFile {
     pub target: String,
@@ -52,7 +52,7 @@ pub enum PayloadError {
     Spec(#[from] ExpandError),
 }
 
-/// The task's files.
+/// Builds the files for all secrets and configs of the task.
 pub fn files(
     task: &TaskItem,
     desired: &Desired,
@@ -121,7 +121,7 @@ fn target(kind: PayloadKind, file: &FileTarget) -> String {
     }
 }
 
-/// A template can read only what its own task has, under the task's names for it. Variables are expanded; secrets and configs are not.
+/// The `secret`, `config` and `env` template functions. A template can read only its own task's secrets and configs, by their target names. Templates in environment variables are expanded; those in nested secrets and configs are not.
 struct Functions<'a> {
     spec: &'a ContainerSpec,
     desired: &'a Desired,
@@ -249,7 +249,7 @@ mod tests {
             read(&[("s2", "x")], &[]).unwrap_err(),
             "unable to get secret from secret store: secret s2 not found"
         );
-        // s1 is on the node, but not the task's under that name.
+        // The node has s1, but the task does not reference it under that name.
         let error = read(&[("s1", "key")], &[("c2", "x")]).unwrap_err();
         assert!(
             error.starts_with("failed to expand templated config c2: template: expansion:1:2"),

@@ -24,8 +24,7 @@ impl Remap {
         ids().filter(|_| is_on).unwrap_or_default()
     }
 
-    /// The host's ids of a user and a group of the container. As in Swarm, the ids are taken to be one range. `None`: the ids are too
-    /// large.
+    /// Maps a container's uid and gid to the host's. As in Swarm, the mapping is assumed to be one contiguous range. Returns `None` on overflow.
     pub fn on_host(self, uid: u32, gid: u32) -> Option<(u32, u32)> {
         Some((self.uid.checked_add(uid)?, self.gid.checked_add(gid)?))
     }

@@ -1,4 +1,4 @@
-//! The calls to the Docker Engine that backups of volumes need: who writes to a folder, a command in a container, and the end of a log.
+//! The Docker Engine calls that volume backups need: find the containers that write to a directory, run a command in a container, and read the tail of a log.
 
 use std::path::{Path, PathBuf};
 
@@ -19,8 +19,7 @@ pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
-/// Describes an anonymous volume that a task's image declares inside the mount of one of these folders. The task's data is then in
-/// the anonymous volume, and is lost with the task. Mounts that the service asks for do not count.
+/// Describes an anonymous volume that a task's image declares inside the mount of one of these directories. The task's data is then in the anonymous volume, and is lost with the task. Mounts that the service requests do not count.
 pub fn hidden_volume(container: &ContainerInspectResponse, folders: &[PathBuf]) -> Option<String> {
     service_of(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
@@ -57,7 +56,7 @@ fn keep_tail(tail: &mut Vec<u8>, more: &[u8]) {
 }
 
 impl Engine {
-    /// The running containers that may write to one of the folders, or to something inside it.
+    /// The running containers that may write to one of the directories, or to something inside it.
     pub async fn writers(&self, folders: Vec<PathBuf>) -> Result<Vec<ContainerInspectResponse>, EngineError> {
         let writes = |mount: &MountPoint| {
             let source = Path::new(mount.source.as_deref().unwrap_or_default());

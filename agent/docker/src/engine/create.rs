@@ -32,16 +32,16 @@ pub mod label {
     pub const DYNAMIC_PORTS: &str = "com.docker.skep.ports";
 }
 
-/// What the Engine is asked for.
+/// The Engine requests that create a task's container.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Creation {
     pub name: String,
     pub body: ContainerCreateBody,
-    /// Networks after the first: Engine 20.10 takes one at create.
+    /// The networks after the first. Engine 20.10 accepts only one in the create request.
     pub connect: Vec<(String, NetworkConnectRequest)>,
 }
 
-/// What can be told before the image is there and the task's networks are.
+/// Validates what can be checked before the image and the task's networks exist.
 pub fn check(task: &TaskItem, context: &NodeContext) -> Result<(), CreationError> {
     let spec = expand_spec(
         &task.spec.container,
@@ -102,7 +102,7 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
     })
 }
 
-/// What is absent is what the image says, else the Engine's default.
+/// Unset values fall back to the image's, then to the Engine's defaults.
 fn health(config: &skep_model::HealthConfig) -> HealthConfig {
     let set = |value: i64| (value != 0).then_some(value);
     HealthConfig {
@@ -161,7 +161,7 @@ fn list(values: &[String]) -> Option<Vec<String>> {
     (!values.is_empty()).then(|| values.to_vec())
 }
 
-/// What the task's templates can ask for; `name` is its own.
+/// The values available to the task's templates. `name` is the task's name.
 pub fn values<'a>(task: &'a TaskItem, context: &'a NodeContext, name: &'a str) -> TemplateValues<'a> {
     TemplateValues {
         service_id: &task.service_id,
@@ -204,7 +204,7 @@ fn host_config(
     context: &NodeContext,
 ) -> Result<HostConfig, CreationError> {
     let resources = task.spec.resources.clone().unwrap_or_default();
-    // Reservations are the scheduler's alone.
+    // Reservations matter only to the scheduler.
     let limits = resources.limits.unwrap_or_default();
     let above_zero = |value: i64| (value > 0).then_some(value);
     // The Engine counts memory and swap together; -1 is without limit.
@@ -221,7 +221,7 @@ fn host_config(
         soft: Some(u.soft),
         hard: Some(u.hard),
     });
-    // On an overlay, too: what the swarm does not know is asked through the Engine's own resolver there.
+    // Also set on overlays: names that the swarm does not know are forwarded to the Engine's embedded resolver.
     let dns = spec.dns.clone().unwrap_or_default();
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
@@ -297,8 +297,7 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     hosts.iter().flat_map(entry).collect()
 }
 
-/// A fixed address; no aliases: the Engine's resolver must not answer service names (it knows no VIP). Driver options are
-/// the Engine's to read: it knows some for networks of any driver.
+/// Sets a fixed address and no aliases. The Engine's resolver must not answer for service names, because it knows no VIPs. Driver options are passed on, because the Engine handles some of them for any driver.
 fn endpoint(
     task: &TaskItem,
     attachment: Option<&NetworkAttachment>,
@@ -311,7 +310,7 @@ fn endpoint(
     let options = asked.map(|n| n.driver_opts.clone()).unwrap_or_default();
     let options = Some(options.into_iter().collect()).filter(|o: &HashMap<_, _>| !o.is_empty());
     if v4(&attachment.addresses).is_none() {
-        // The Engine gives the address, and answers these names to its other containers there.
+        // The Engine assigns the address, and resolves these names for its other containers on the network.
         let aliases = asked.map(|n| n.aliases.clone()).unwrap_or_default();
         return Ok(EndpointSettings {
             aliases: Some([vec![task.service.name.clone()], aliases].concat()),

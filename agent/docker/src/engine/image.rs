@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 
 use super::{Engine, EngineError, READ, failed, within};
 
-/// Whether the name says which content it means, by digest or as an image's id.
+/// Whether the name identifies the image's content, by digest or image id.
 pub fn is_pinned(image: &str) -> bool {
     image.contains('@') || image.starts_with("sha256:")
 }
@@ -28,7 +28,7 @@ impl Engine {
         }
     }
 
-    /// Pulls an image. `auth` is the `X-Registry-Auth` that came with the service, `silence` the longest time without a word.
+    /// Pulls an image. `auth` is the service's `X-Registry-Auth`. `idle_timeout` is the max time without a progress message.
     ///
     /// # Errors
     /// [`EngineError`]; what was pulled so far stays.
@@ -65,8 +65,7 @@ pub fn with_tag(image: &str) -> String {
     }
 }
 
-/// The header is base64 of JSON; clients differ in the alphabet. What cannot be read is no credential: the registry
-/// then says what it wants.
+/// Decodes the header, which is base64 of JSON; clients differ in the alphabet. An unreadable header counts as no credentials, so the registry reports what it requires.
 fn credentials(header: &str) -> Option<DockerCredentials> {
     let bytes = URL_SAFE
         .decode(header)

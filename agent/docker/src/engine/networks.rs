@@ -14,10 +14,9 @@ use skep_model::{GWBRIDGE, MTU_OPTION, NetworkItem};
 use super::{CHANGE, DRIVER, Engine, EngineError, READ, gone_is_fine, within};
 use crate::core::driver_protocol::{self, TWIN_NETWORK, TWIN_VNI};
 
-/// Label of a twin: its overlay's id. The API hides networks that bear it.
+/// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
 pub const TWIN_LABEL: &str = "com.docker.skep.network";
-/// Label of a network that another driver has made for the swarm: its id there. One with a configuration network can have no
-/// labels.
+/// Label of a node-local network that another driver created for the swarm. Its value is the swarm's network id. A network with `config_from` cannot have labels.
 const LOCAL_LABEL: &str = "com.docker.skep.part";
 /// Marks a `docker_gwbridge` that Skep created.
 const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
@@ -42,20 +41,20 @@ pub enum TwinError {
     },
     #[error("this node has a network of its own named {network} already (driver {driver})")]
     Name { network: String, driver: String },
-    /// Passes when the last container of the removed network has gone.
+    /// Transient: ends when the last container of the removed network is gone.
     #[error("a removed network in the way of {network} still has containers on this node")]
     Leaving { network: String },
     #[error("containers of this node got onto network {network} while it was removed")]
     Used { network: String },
 }
 
-/// A twin as the Engine has it.
+/// The Docker network that represents an overlay on this node.
 #[derive(Debug)]
 pub struct Twin {
     pub engine_id: String,
     pub network_id: String,
     pub name: String,
-    /// What the Engine told the driver when it made the network.
+    /// The request that the Engine sent to the driver when it created the network.
     pub made_of: driver_protocol::CreateNetwork,
 }
 
@@ -153,7 +152,7 @@ impl Engine {
         Ok(())
     }
 
-    /// All twins.
+    /// Lists the local networks of all overlays.
     ///
     /// # Errors
     /// When the Engine does not answer.
@@ -162,16 +161,16 @@ impl Engine {
         Ok(networks.into_iter().filter_map(twin).collect())
     }
 
-    /// Makes the twin of an overlay; answers its Engine id.
+    /// Creates the local network of an overlay, and returns its Engine id.
     ///
     /// # Errors
-    /// A clash of subnet or name with another network of the node, or what the Engine refuses.
+    /// The subnet or name conflicts with another network of the node, or the Engine refuses.
     pub async fn create_twin(&self, network: &NetworkItem) -> Result<String, TwinError> {
         refuse_clash(network, &self.networks(None).await?)?;
         Ok(self.create_network(twin_request(network)).await?)
     }
 
-    /// Makes this node's part of a network that another driver has, or finds it; answers its Engine id.
+    /// Finds or creates this node's instance of a node-local network, which uses another driver. Returns its Engine id.
     ///
     /// # Errors
     /// The node has another network of that name, or the Engine refuses.
@@ -187,8 +186,7 @@ impl Engine {
         }
     }
 
-    /// Removes a network that its containers still use: they go on without it, as in Swarm when its node leaves (moby
-    /// daemon/network.go, clearAttachableNetworks).
+    /// Removes a network that containers still use. They keep running without it, as in Swarm when a node leaves (moby daemon/network.go, clearAttachableNetworks).
     ///
     /// # Errors
     /// When the Engine refuses.
@@ -210,7 +208,7 @@ impl Engine {
         Err(TwinError::Used { network })
     }
 
-    /// Removes a network; answers `false` if containers still use it.
+    /// Removes a network. Returns `false` if containers still use it.
     ///
     /// # Errors
     /// When the Engine refuses for another reason.
@@ -259,7 +257,7 @@ pub fn twin(mut network: Network) -> Option<Twin> {
     })
 }
 
-/// Whether a network of this node is its part of the swarm's.
+/// Whether the Docker network `existing` is this node's instance of the swarm's `network`.
 fn is_part(known: &Network, network: &NetworkItem) -> bool {
     let configuration = known
         .config_from
@@ -271,7 +269,7 @@ fn is_part(known: &Network, network: &NetworkItem) -> bool {
         && (!network.config_from.is_empty() || label == Some(&network.network_id))
 }
 
-/// With a configuration network, nothing else can be said (moby daemon/libnetwork/network.go, validateConfiguration).
+/// A network with `config_from` may have no other settings (moby daemon/libnetwork/network.go, validateConfiguration).
 fn node_local_request(network: &NetworkItem) -> NetworkCreateRequest {
     let request = NetworkCreateRequest {
         name: network.name.clone(),
@@ -347,7 +345,7 @@ pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
     }
 }
 
-/// Docker would refuse an overlap without saying with what, and take a name twice.
+/// Checks for conflicts first, because Docker would reject an overlap without naming the other network, and would accept a duplicate name.
 fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinError> {
     let no_subnet = || TwinError::NoSubnet {
         network: network.name.clone(),

@@ -15,13 +15,13 @@ use super::create::Creation;
 use super::{CHANGE, Engine, EngineError, within};
 use crate::gateway_files::GatewayFiles;
 
-/// Of `skep test`.
+/// The image for `skep test`.
 pub const TEST: &str = "skep-own:test";
 const ALL: [&str; 2] = [TEST, gateway::IMAGE];
 /// Where a container finds the agent's program.
 pub const PROGRAM: &str = "/skep";
 const LIBRARIES: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
-/// The end of an archive, with nothing before it.
+/// An empty tar archive: only the end-of-archive marker.
 const NO_FILES: [u8; 1024] = [0; 1024];
 
 impl Engine {
@@ -39,7 +39,7 @@ impl Engine {
         within("make", name, CHANGE, made).await
     }
 
-    /// Whether they are gone: not while containers use them, or a container is to be made that does.
+    /// Removes the images, except those that a container uses or is about to use. Returns whether all are gone.
     pub async fn remove_own_images(&self, is_wanted: impl Fn(&str) -> bool) -> Result<bool, EngineError> {
         let mut are_gone = true;
         for name in ALL {
@@ -64,11 +64,10 @@ pub fn is_own(image: &str) -> bool {
     ALL.contains(&image)
 }
 
-/// Gives the container this agent's program, with what it needs to start. That of the gateway also gets the socket where it is told
-/// what to do.
+/// Mounts this agent's binary and the libraries that it needs into the container. A gateway container also gets its configuration socket.
 ///
 /// # Errors
-/// When the system does not say where the program is, or the gateway's files cannot be made.
+/// The binary's path is unknown, or the gateway's files cannot be created.
 pub fn mount(creation: &mut Creation, files: &GatewayFiles) -> anyhow::Result<()> {
     let libraries = LIBRARIES.iter().filter(|path| Path::new(path).exists());
     let libraries = libraries.map(|path| format!("{path}:{path}:ro"));
@@ -85,7 +84,7 @@ pub fn mount(creation: &mut Creation, files: &GatewayFiles) -> anyhow::Result<()
     Ok(())
 }
 
-/// Unless the service says otherwise.
+/// Passes the agent's log filter on, unless the service sets its own.
 fn log_as_the_agent(environment: &mut Vec<String>) {
     let is_set = |entry: &String| entry.split('=').next() == Some(logging::VARIABLE);
     if !environment.iter().any(is_set) {

@@ -13,16 +13,16 @@ use tokio::time::Instant;
 
 use super::{Engine, EngineError};
 
-/// Longest silence of a pull without which the task cannot run,
+/// Idle timeout of a pull that the task needs in order to run.
 const SILENCE: Duration = Duration::from_secs(60);
-/// and of one that only looks for something newer: a registry that is away must not hold up a restart.
+/// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a restart.
 const SHORT_SILENCE: Duration = Duration::from_secs(5);
-/// So long nothing newer is looked for where the last look met silence: each replica of an update would wait for it.
+/// How long checks for a newer image are skipped after a timeout. Otherwise each replica of an update would wait for the timeout.
 const REST: Duration = Duration::from_secs(30);
 
 type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
 
-/// Image, credentials, and whether the node has one of that name.
+/// Image, credentials, and whether the node already has an image of that name.
 type Key = (String, Option<String>, bool);
 
 pub struct Pulls {
@@ -45,8 +45,7 @@ impl Default for Pulls {
 }
 
 impl Pulls {
-    /// Joins the pull of this image that is under way, or begins one. It is given up with the last that waits for it.
-    /// `present`: the node has an image of that name, only a newer one is looked for.
+    /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is dropped. With `present`, the node already has the image, and only checks for a newer one.
     ///
     /// # Errors
     /// [`EngineError`] of the pull; what was pulled so far stays.
@@ -58,7 +57,7 @@ impl Pulls {
         present: bool,
     ) -> Result<(), Arc<EngineError>> {
         if present && self.rests(image) {
-            tracing::debug!(image, "the registry was silent a moment ago");
+            tracing::debug!(image, "skipping the pull: the registry timed out recently");
             return Ok(());
         }
         let key = (image.to_string(), auth.map(str::to_string), present);
@@ -111,7 +110,7 @@ mod tests {
 
     const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
-    /// A socket that counts who asks, and answers after `delay`.
+    /// A fake Engine that counts requests, and responds after `delay`.
     fn engine(directory: &std::path::Path, delay: Duration) -> (Engine, Arc<AtomicUsize>) {
         let path = directory.join("engine.sock");
         let listener = UnixListener::bind(&path).unwrap();
@@ -124,7 +123,7 @@ mod tests {
                     let mut request = [0; 4096];
                     assert!(stream.read(&mut request).await.unwrap() > 0);
                     tokio::time::sleep(delay).await;
-                    // Who asked may have lost its patience.
+                    // The client may have timed out.
                     stream.write_all(ANSWER).await.ok();
                 });
             }

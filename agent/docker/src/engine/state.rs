@@ -60,14 +60,12 @@ fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
     numbers.filter_map(|number| number.parse().ok()).collect()
 }
 
-/// Whether a health check could not begin, because the container was frozen for a copy, a backup or a lease. Such a check says nothing
-/// about the task. runc says "cannot exec in a paused container", and crun "is paused".
+/// Whether a health check could not start because the container was frozen for replication, a backup or a lease. Such a check says nothing about the task. runc says "cannot exec in a paused container", and crun "is paused".
 fn met_a_freeze(output: &str) -> bool {
     output.starts_with("OCI runtime exec failed") && output.contains("paused")
 }
 
-/// `None` for a container that belongs to no task. A row has no process id (0 stands for it). Health and exit code are in the
-/// row's text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
+/// Returns `None` for a container that belongs to no task. A list entry has no process id, so the id is 0. Health and exit code come from the status text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
 pub fn listed(row: ContainerSummary) -> Option<Container> {
     let mut labels = row.labels?;
     let task_id = labels.remove(label::TASK_ID)?;

@@ -1,5 +1,4 @@
-//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a folder. Also finds out whether
-//! the volumes of a task are really local.
+//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a directory. Also finds out whether the volumes of a task are really local.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -12,7 +11,7 @@ use skep_orchestrator::placement::is_local_volume;
 use super::create::{Creation, label};
 use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
 
-/// A running container that has mounted a folder, or something inside it.
+/// A running container that has mounted a directory, or something inside it.
 pub struct Mounter {
     pub name: String,
     pub is_task: bool,
@@ -48,7 +47,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let local = mounts.iter().filter(|mount| is_local_volume(mount));
         let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
-        // The creation has the volumes' names with their templates expanded.
+        // The create request has the volumes' names with their templates expanded.
         let expanded = creation
             .body
             .host_config
@@ -121,8 +120,7 @@ impl Engine {
         Ok(mounters.collect())
     }
 
-    /// The name of a running container that may write to a parent of the folder. A container that may write to `/` does not count,
-    /// because it controls the host anyway.
+    /// The name of a running container that may write to a parent of the directory. A container that may write to `/` does not count, because it controls the host anyway.
     pub async fn writer_above(&self, folder: &Path) -> Result<Option<String>, EngineError> {
         let is_parent = |source: &str| {
             source != "/"

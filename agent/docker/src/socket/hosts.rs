@@ -13,7 +13,7 @@ use super::live_restore::{parse, print, read, replace};
 const OPTION: &str = "hosts";
 /// The socket that systemd passes.
 const PASSED: &str = "fd://";
-/// In the drop-in, before what `hosts` had in place of [`PASSED`].
+/// Prefix of the drop-in comment that records which `hosts` entry [`PASSED`] replaced.
 const REMARK: &str = "# hosts had ";
 const NOTHING: &str = "nothing";
 
@@ -21,22 +21,22 @@ const NOTHING: &str = "nothing";
 #[derive(Debug, PartialEq, Eq)]
 pub struct Hosts {
     pub all: Vec<String>,
-    /// By options of its command line, which Skep does not change.
+    /// The addresses come from dockerd's command line, which Skep does not change.
     pub by_options: bool,
 }
 
 /// Where dockerd listens from its next start on.
 #[derive(Debug, Default)]
 pub struct Listening {
-    /// Why its socket cannot be moved, and what to do.
+    /// Why the socket cannot be moved, and the remedy.
     pub obstacle: Option<(String, String)>,
     /// dockerd opens its socket itself, but Skep can change that.
     pub opens_own: bool,
-    /// Addresses of clients that do not use the socket.
+    /// TCP addresses on which dockerd also listens.
     pub tcp: Vec<String>,
 }
 
-/// Who does not reach Skep.
+/// The warning that TCP clients bypass Skep.
 pub fn around(tcp: &[String]) -> String {
     format!(
         "clients that use {} reach the Docker Engine, not Skep: they see no service and no node of the swarm",
@@ -70,13 +70,13 @@ impl Hosts {
         self.all.iter().any(|host| host.starts_with(PASSED))
     }
 
-    /// Those of clients elsewhere.
+    /// The `tcp://` addresses, for remote clients.
     pub fn tcp(&self) -> Vec<&str> {
         let all = self.all.iter().map(String::as_str);
         all.filter(|host| host.starts_with("tcp://")).collect()
     }
 
-    /// Why the socket cannot be moved, and what to do. `file`: where the options stand, if that is known.
+    /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options, if known.
     pub fn obstacle(&self, file: Option<&str>) -> Option<(String, String)> {
         let own = self.all.iter().find(|host| is_plain(host));
         if self.are_passed() || !self.by_options && (own.is_some() || self.all.is_empty()) {
@@ -127,7 +127,7 @@ fn is_plain(host: &str) -> bool {
         .is_some_and(|path| path.is_empty() || PLAINS.contains(&path))
 }
 
-/// The settings with the socket of systemd, and what to write into the drop-in; `None` if they have it already.
+/// Returns the settings changed to use systemd's socket, and the undo comment for the drop-in. Returns `None` if no change is needed.
 fn passed(text: &str) -> anyhow::Result<Option<(String, String)>> {
     let mut settings = parse(text)?;
     let before = match settings.get_mut(OPTION) {
@@ -163,8 +163,7 @@ fn own_again(text: &str, before: &str) -> anyhow::Result<Option<String>> {
     Ok((!settings.is_empty()).then(|| print(&settings)))
 }
 
-/// The settings by which dockerd takes its socket from systemd, and a line for the drop-in by which [`give_back`] undoes this; `None` if
-/// it does so already.
+/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that lets [`give_back`] undo them. Returns `None` if no change is needed.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a JSON object.
@@ -172,12 +171,12 @@ pub fn planned(path: &Path) -> anyhow::Result<Option<(String, String)>> {
     passed(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// The line of [`planned`] in a drop-in.
+/// Finds the undo comment of [`planned`] in a drop-in.
 pub fn remark(drop_in: &str) -> Option<&str> {
     drop_in.lines().find(|line| line.starts_with(REMARK))
 }
 
-/// From its next start on, dockerd opens its socket itself if it did so before.
+/// Restores `hosts`, so that from its next start dockerd opens its socket itself if it did so before.
 ///
 /// # Errors
 /// When the file cannot be read or written.
@@ -218,7 +217,7 @@ mod tests {
                 .obstacle(None)
                 .is_some()
         );
-        // What Skep changes itself.
+        // Skep changes these settings itself.
         for settings in [
             "",
             "{}",

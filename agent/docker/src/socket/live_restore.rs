@@ -12,7 +12,7 @@ use skep_common::{if_found, or_empty};
 
 const OPTION: &str = "live-restore";
 
-/// Adds the option to a text of `daemon.json`; `None` if it is on there already.
+/// Adds the option to the contents of `daemon.json`. Returns `None` if it is already on.
 ///
 /// # Errors
 /// When the text is not a JSON object, or switches the option off.
@@ -27,7 +27,7 @@ fn with(text: &str) -> anyhow::Result<Option<String>> {
     Ok(Some(print(&settings)))
 }
 
-/// Takes the option out; `None` if nothing else is in the text.
+/// Removes the option. Returns `None` if no other setting is left.
 fn without(text: &str) -> anyhow::Result<Option<String>> {
     let mut settings = parse(text)?;
     settings.remove(OPTION);
@@ -62,7 +62,7 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
         .with_context(|| path.display().to_string())
 }
 
-/// Whether the file was changed. Docker reads it when it is reloaded.
+/// Enables the option, and returns whether the file was changed. Docker reads the file when it is reloaded.
 ///
 /// # Errors
 /// When the file cannot be read or written, or switches the option off.
@@ -73,7 +73,7 @@ pub fn switch_on(path: &Path) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Writes that the option is off: when Docker is reloaded, it ignores an option that is gone.
+/// Sets the option to `false`. Removing it is not enough, because a reload ignores missing options.
 ///
 /// # Errors
 /// When the file cannot be read or written.
@@ -81,7 +81,7 @@ pub fn switch_off(path: &Path) -> anyhow::Result<()> {
     replace(path, &switched_off(path)?)
 }
 
-/// What the file would be with the option off.
+/// Returns the file's contents with the option set to `false`.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a JSON object.
@@ -102,9 +102,9 @@ pub fn forget(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// A crash leaves the old or the new file: with half of one, Docker does not start.
+/// Replaces the file atomically, because Docker does not start with a partly written one.
 pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
-    // A link stays, and so do mode and owner: there may be passwords in the file.
+    // Preserve a symlink, the mode and the owner: the file may contain passwords.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let temporary = path.with_extension("json.skep");
     let write = || {

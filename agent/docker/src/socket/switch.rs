@@ -22,9 +22,9 @@ use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
 pub const SETTINGS: &str = "/etc/docker/daemon.json";
-/// What the drop-in is called while it is given back: systemd does not read it any more.
+/// The drop-in's name during a release. systemd ignores it under this name.
 const GIVEN_BACK: &str = "/etc/systemd/system/docker.socket.d/skep.released";
-/// In the drop-in: `release` switches live-restore off again.
+/// Comment in the drop-in that tells `release` to switch live-restore off again.
 const WAS_OFF: &str = "# live-restore was off before.";
 const RELAY: &str = "skep-docker.socket";
 const DOCKER: [&str; 2] = ["docker.service", "docker.socket"];
@@ -41,7 +41,7 @@ pub async fn take() -> anyhow::Result<()> {
         return Ok(());
     }
     check_host()?;
-    // An earlier try may have ended before Docker moved.
+    // An earlier attempt may have ended before Docker's socket moved.
     let has_moved = is_taken() && Path::new(MOVED).exists();
     let engine = Engine::new(if has_moved { MOVED } else { PLAIN }.into());
     refuse_swarm_mode(&engine).await?;
@@ -85,7 +85,7 @@ pub async fn release() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes nothing.
+/// Checks the preconditions of [`take`]. Changes nothing.
 ///
 /// # Errors
 /// When [`take`] would refuse for another reason than Swarm mode.
@@ -109,11 +109,11 @@ pub async fn end_live_restore() -> anyhow::Result<()> {
 }
 
 async fn without_obstacle() -> anyhow::Result<Listening> {
-    // The unit may have been mended since Docker started.
+    // The unit may have been fixed since Docker started.
     systemctl(&["daemon-reload"]).await?;
     let listening = listening().await?;
     if let Some((text, remedy)) = &listening.obstacle {
-        bail!("{text}. To mend it, {remedy}");
+        bail!("{text}. To fix it, {remedy}");
     }
     Ok(listening)
 }
@@ -144,7 +144,7 @@ fn has_unit(unit: &str) -> bool {
     folders.iter().any(|folder| Path::new(folder).join(unit).exists())
 }
 
-/// A stopped Engine does not say it: with live-restore on, it would not even start in Swarm mode.
+/// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore on, it would not start in Swarm mode.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -154,7 +154,7 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every way from Docker's Swarm mode to Skep takes the socket, so the leftovers are removed here.
+/// Every migration from Docker's Swarm mode takes over the socket, so Swarm's leftovers are removed here.
 async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
     // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
     let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
@@ -171,7 +171,7 @@ async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where Docker's settings put its images, containers and swarm.
+/// Docker's `data-root`, which holds its images, containers and swarm state.
 pub fn data_root() -> PathBuf {
     let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
     let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
@@ -197,7 +197,7 @@ pub async fn listening() -> anyhow::Result<Listening> {
         property("docker.service", "ExecStart").await?,
     );
     let (now, next) = (Hosts::read(&running, &settings), Hosts::read(&unit, &settings));
-    // The unit may have its options from variables, which only the process shows.
+    // The unit may take its options from variables, whose values only the running process shows.
     let hosts = if now.are_passed() || (now.by_options && !next.by_options && unit.contains('$')) {
         now
     } else {
@@ -215,7 +215,7 @@ pub async fn listening() -> anyhow::Result<Listening> {
     })
 }
 
-/// The file of Docker's unit that has dockerd open a socket itself.
+/// Finds the unit file or drop-in that makes dockerd open a socket itself.
 async fn file_with_options() -> anyhow::Result<Option<String>> {
     let own = property("docker.service", "FragmentPath").await?;
     let more = property("docker.service", "DropInPaths").await?;
@@ -224,7 +224,7 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
     Ok(files.find(has_options).map(String::from))
 }
 
-/// With all its options, if it runs: the unit may have them from variables.
+/// dockerd's command line. Prefers that of the running process, because the unit may take options from variables.
 async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
@@ -233,8 +233,7 @@ async fn dockerd_command() -> anyhow::Result<String> {
     }
 }
 
-/// Whether it was off in Docker's settings: by them Docker starts again, and without the option it stops all containers that it
-/// finds.
+/// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these settings, and without the option it stops all containers that it finds.
 async fn switch_live_restore_on(engine: &Engine, started_by: &str) -> anyhow::Result<bool> {
     // Docker does not start if an option is in both places.
     let has_flag = started_by.contains("--live-restore");
@@ -255,7 +254,7 @@ async fn switch_live_restore_on(engine: &Engine, started_by: &str) -> anyhow::Re
     Ok(was_off)
 }
 
-/// Has Docker read its settings, and waits until live-restore is as it should be.
+/// Makes Docker reload its settings, and waits until live-restore equals `is_on`.
 ///
 /// # Errors
 /// When Docker does not change it.
@@ -263,7 +262,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     if engine.info().await?.live_restore == is_on {
         return Ok(());
     }
-    // What the unit's reload does. While the host shuts down, systemd takes no such job.
+    // Send SIGHUP as the unit's reload does. systemd accepts no reload job while the host shuts down.
     let pid: i32 = property("docker.service", "MainPID")
         .await?
         .parse()
@@ -279,7 +278,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     bail!("Docker was reloaded, but did not change live-restore")
 }
 
-/// `was_off`: live-restore. `opens_own`: dockerd does not take its socket from systemd yet.
+/// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does not take its socket from systemd yet.
 async fn move_away(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
     let remark = if was_off { WAS_OFF } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
@@ -291,7 +290,7 @@ async fn move_away(was_off: bool, was_running: bool, opens_own: bool) -> anyhow:
     };
     let hosts = match &planned {
         Some((_, remark)) => remark,
-        // Of an earlier try, if it had come so far.
+        // Keep the undo comment of an earlier attempt, if there is one.
         None => hosts::remark(&before).unwrap_or_default(),
     };
     let text = format!(
@@ -325,13 +324,13 @@ async fn give_back(was_running: bool) -> anyhow::Result<()> {
     )?;
     let relay = ["disable", "--now", RELAY, "skep-docker.service"];
     restart_docker(&relay, was_running).await?;
-    // systemd leaves the old socket there, and nobody listens on it.
+    // systemd leaves the stale socket file behind.
     remove(Path::new(MOVED).parent(), |folder| fs::remove_dir_all(folder))?;
     if has_remark(GIVEN_BACK) {
         switch_live_restore_off().await?;
     }
     remove(Some(Path::new(GIVEN_BACK)), |file| fs::remove_file(file))?;
-    // Others may have drop-ins there.
+    // Fails harmlessly if the directory has other drop-ins.
     drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
     Ok(())
 }
@@ -357,8 +356,7 @@ async fn switch_live_restore_off() -> anyhow::Result<()> {
     live_restore::forget(Path::new(SETTINGS))
 }
 
-/// The agent restarts while Docker is stopped: it reads at its start where the Engine is, and Docker needs its network driver
-/// when it starts. After an error, the other steps follow: Docker must not stay down.
+/// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path at its start, and Docker needs the agent's network driver at its own start. Continues after an error, because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
     // Units that need Docker would be stopped with it, and not started again.
     let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER[..]].concat();
@@ -386,10 +384,9 @@ async fn is_wanted(unit: &str) -> anyhow::Result<bool> {
     Ok(!matches!(state.as_str(), "" | "inactive" | "failed"))
 }
 
-/// Containers keep the socket that they mounted, and nobody listens on it any more. The socket has moved by now, so an error here
-/// is only printed.
+/// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has already moved, so an error is only printed.
 async fn name_those_that_lost_it() {
-    // A question would start Docker if it was stopped.
+    // A request would start a stopped Docker through socket activation.
     if !matches!(is_active("docker.service").await, Ok(true)) {
         return;
     }

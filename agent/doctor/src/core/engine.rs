@@ -9,17 +9,17 @@ use skep_model::api::finding::Finding;
 const OLDEST: (u32, u32) = (20, 10);
 const INSTALL: &str = "install the Docker Engine, for example: apt install docker.io";
 
-/// Why an Engine does not answer.
+/// The state of Docker's systemd unit, which explains why the Engine does not respond.
 #[derive(Debug, Default)]
 pub struct Silence {
     pub is_installed: bool,
-    /// systemd gave up to start it, or tries again and again.
+    /// systemd gave up starting the unit, or keeps restarting it.
     pub has_failed: bool,
     /// What dockerd logged last.
     pub last_words: Option<String>,
 }
 
-/// `error`: the Engine did not answer.
+/// The finding for an Engine that did not respond. `error` is the request's error.
 pub fn silent(error: &str, silence: &Silence) -> Finding {
     let text = format!("the Docker Engine does not answer: {error}");
     if !silence.is_installed {
@@ -32,11 +32,11 @@ pub fn silent(error: &str, silence: &Silence) -> Finding {
         Some(words) => (format!("the Docker Engine does not start: {words}"), "that"),
         None => (text, "what journalctl -u docker says"),
     };
-    let remedy = format!("mend {place}, then systemctl reset-failed docker && systemctl start docker");
+    let remedy = format!("fix {place}, then systemctl reset-failed docker && systemctl start docker");
     Finding::error("docker", text, remedy)
 }
 
-/// Whether docker commands reach Skep. `is_before`: it is not installed yet, or the host is in no swarm yet.
+/// Checks that docker commands reach Skep. `is_pre_install`: Skep is not installed yet, or the host is in no swarm yet.
 pub fn reached(listening: &Listening, is_before: bool) -> Vec<Finding> {
     let obstacle = listening.obstacle.as_ref().filter(|_| is_before);
     let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
@@ -45,7 +45,7 @@ pub fn reached(listening: &Listening, is_before: bool) -> Vec<Finding> {
     obstacle.into_iter().chain(around).collect()
 }
 
-/// `is_before`: Skep is not installed yet.
+/// Checks the Engine's version and settings. `is_pre_install`: Skep is not installed yet.
 pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     let version = &info.description.engine_version;
@@ -95,7 +95,7 @@ fn no_live_restore() -> Finding {
     )
 }
 
-/// Of a version such as `20.10.24+dfsg1`. One that reads otherwise is no release.
+/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Any other format is not a release.
 fn parsed(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))

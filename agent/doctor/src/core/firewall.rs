@@ -15,27 +15,27 @@ use super::{iptables, nft};
 /// Docker's chain for the user's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
 const FIREWALLD: &str = "inet firewalld";
-/// What the agent does by itself.
+/// The command equivalent to what the agent does automatically.
 const TRUST: &str = "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
 
 pub struct Facts {
-    /// Why some of the rules are not among these facts.
+    /// Errors from reading the rules. If there are any, the rules are incomplete.
     pub unread: Vec<String>,
-    /// What `iptables-save` prints; also that of the other variant, if that has rules.
+    /// The output of `iptables-save`, and that of the other iptables variant if it has rules.
     pub saved: Vec<String>,
     /// What `nft --json list ruleset` prints.
     pub ruleset: Value,
     /// Interface towards the other nodes.
     pub uplink: String,
-    /// Protocols and ports by which nodes reach this one.
+    /// Protocols and ports on which other nodes reach this one.
     pub ports: Vec<(&'static str, u16)>,
     /// Addresses of the other nodes.
     pub peers: Vec<Ipv4Addr>,
-    /// Docker has made its rules.
+    /// Docker runs, so it has installed its rules.
     pub docker_runs: bool,
-    /// The agent looks after the network of a swarm here.
+    /// The agent manages a swarm's network on this host.
     pub is_member: bool,
-    /// The swarm's published ports have limits of their own.
+    /// All published ports of the swarm have allow lists.
     pub is_limited: bool,
 }
 
@@ -51,7 +51,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-/// Another version of a command may print something else.
+/// Warns if rules could not be read. Another version of a command may have a different output format.
 fn unread(facts: &Facts) -> Option<Finding> {
     let text = format!(
         "some rules of the firewall cannot be read, so nobody knows whether they close ports: {}",
@@ -61,7 +61,7 @@ fn unread(facts: &Facts) -> Option<Finding> {
     (!facts.unread.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
 }
 
-/// The tables that the packet passes, by name. What `iptables-save` shows is not read a second time.
+/// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already covers.
 fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
     let saved = facts
         .saved
@@ -122,7 +122,7 @@ fn closed_ports(facts: &Facts) -> Option<Finding> {
     })
 }
 
-/// The zone of firewalld whose rules the packet meets that the table was read for.
+/// The firewalld zone that applies to the packet for which the table was parsed.
 fn zone(table: &Table) -> &str {
     let zones = table.get("filter_INPUT_ZONES");
     let mut rules = zones.into_iter().flat_map(|chain| &chain.rules);
@@ -133,8 +133,7 @@ fn zone(table: &Table) -> &str {
     zone.unwrap_or("public")
 }
 
-/// The table that drops a packet of a container, and its rule. Skep itself has iptables and firewalld let them pass, and looks after
-/// that, but not where dockerd keeps no chain `DOCKER-USER`, and in other tables.
+/// Returns the table and rule that drop a container's packet. Skips iptables and firewalld, where Skep maintains its own accept rules. Skep cannot do that in other tables, or if dockerd has no `DOCKER-USER` chain.
 fn stopped(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_ours = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,
@@ -167,7 +166,7 @@ fn forward(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-forward", text, remedy))
 }
 
-/// Containers ask their node.
+/// Checks that containers can reach the resolver on their node.
 fn resolver(facts: &Facts) -> Option<Finding> {
     let packet = Packet {
         protocol: "udp",
@@ -186,7 +185,7 @@ fn resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Rules by which somebody closed published ports. Packets to Skep's published ports do not pass this chain.
+/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports bypass this chain.
 fn docker_user(facts: &Facts) -> Option<Finding> {
     let closes = |saved: &str, rule: &str| {
         let mut words = rule
@@ -282,7 +281,7 @@ mod tests {
         );
     }
 
-    /// What ufw 0.36.2 and firewalld 1.3.3 set up; both let in SSH.
+    /// The rules that ufw 0.36.2 and firewalld 1.3.3 install. Both allow SSH.
     #[test]
     fn ufw_and_firewalld_are_told_to_open_the_ports() {
         let ufw = only(&Facts {

@@ -9,43 +9,43 @@ use std::time::Duration;
 use skep_host::core::disk_space::Room;
 use skep_model::api::finding::Finding;
 
-/// With less room than this, the next image may not fit.
+/// With less free space than this, the next image may not fit.
 const LEAST_BYTES: u64 = 1 << 30;
 const LEAST_FILES: u64 = 10_000;
-/// Each change of the swarm waits for a few such writes.
+/// Threshold for a slow synced write. Each change to the swarm waits for a few such writes.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// Percent of the table of connections or neighbours.
+/// Warning threshold for the conntrack and neighbour tables.
 const FULL: u64 = 80;
-/// A certificate is renewed after half to four fifths of its life. This part of it is left when something must be wrong.
+/// Certificates are renewed after 50 to 80 % of their lifetime. If less than 1/N of it is left, renewal must be failing.
 const LAST_PART: i64 = 10;
 
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// What the data plane lacks, in words.
+    /// Descriptions of the kernel features that the data plane needs and lacks.
     pub kernel: Vec<String>,
-    /// Why no VXLAN device can be made.
+    /// Why no VXLAN device can be created.
     pub vxlan: Option<String>,
     pub has_bpffs: bool,
     pub has_cgroup2: bool,
     /// Commands that are missing, with the package that has them.
     pub missing: Vec<(&'static str, &'static str)>,
-    /// Why `nft` does not take the rules that Skep writes.
+    /// Why `nft` rejects Skep's rules.
     pub refused_rules: Option<String>,
-    /// The folder with the modules of the running kernel is there.
+    /// The module directory of the running kernel exists.
     pub has_modules: bool,
     pub disks: Vec<(PathBuf, Room)>,
-    /// How long the quickest of a few small writes took, and where.
+    /// The tested path, and the duration of the fastest of a few small synced writes.
     pub sync: Option<(PathBuf, Duration)>,
-    /// Used entries of the kernel's table of connections, and how many there can be.
+    /// Used and max entries of the conntrack table.
     pub connections: Option<(u64, u64)>,
-    /// The same for its tables of neighbours, by the name of the family in sysctl.
+    /// Used and max entries of the neighbour tables, with the address family's name in sysctl.
     pub neighbours: Vec<(&'static str, u64, u64)>,
     pub has_time_service: bool,
-    /// Needed by Skep, and taken by something else.
+    /// Ports that Skep needs but another process uses.
     pub taken: Vec<(&'static str, u16)>,
-    /// Nodes whose packets the kernel drops, and the interface where they come in.
+    /// The nodes whose packets `rp_filter` drops, and the interface on which they arrive.
     pub unreturned: Option<(String, Vec<Ipv4Addr>)>,
-    /// Unix seconds when the certificate was made and when it ends.
+    /// The certificate's issue and expiry times, in Unix seconds.
     pub certificate: Option<(i64, i64)>,
     /// Unix seconds.
     pub now: i64,

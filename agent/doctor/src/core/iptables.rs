@@ -25,7 +25,7 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
             table.entry(name.to_string()).or_default().rules.push(rule);
         }
     }
-    // A target that is no chain does something to the packet, and the next rule follows.
+    // A target that is not a chain is non-terminating, so evaluation continues with the next rule.
     let chains: Vec<String> = table.keys().cloned().collect();
     for rule in table.values_mut().flat_map(|chain| &mut chain.rules) {
         if matches!(&rule.action, Action::Jump(target) if !chains.contains(target)) {
@@ -56,7 +56,7 @@ fn read(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
         }
         let value = words.peek().copied().unwrap_or_default();
         match word {
-            // What follows is about the target.
+            // The remaining options belong to the target.
             "-j" | "-g" => {
                 action = match value {
                     "ACCEPT" => Action::Accept,
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use crate::core::packets::dropped_by;
 
-    /// As ufw 0.36.2 sets it up; it lets SSH in.
+    /// The rules that ufw 0.36.2 installs. They allow SSH.
     const UFW: &str = include_str!("recorded/ufw.txt");
 
     fn dropped(saved: &str, protocol: &str, port: u16) -> Option<String> {
@@ -138,7 +138,7 @@ mod tests {
             (None, None)
         );
         assert!(dropped(&opened, "udp", 7951).is_some());
-        // Perhaps the other nodes are there.
+        // The other nodes may be in the allowed range.
         let from = "-A ufw-user-input -s 10.0.0.0/8 -j ACCEPT\n-A ufw-user-input";
         assert_eq!(
             dropped(&UFW.replace("-A ufw-user-input", from), "tcp", 2377),

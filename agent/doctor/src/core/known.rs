@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
 
-/// The facts that the running agent reports to the doctor.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Known {
     pub findings: Vec<Finding>,
@@ -13,7 +12,7 @@ pub struct Known {
     pub member: Option<Member>,
 }
 
-/// This node's place in the swarm's network.
+/// This node's role and addresses in the swarm's network.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
     pub address: IpAddr,
@@ -23,6 +22,6 @@ pub struct Member {
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.
     pub tunnel_ports: Vec<u16>,
-    /// Every published port says who may connect (`skep.ingress.allow`), and there is one.
+    /// There are published ports, and each has an allow list (`skep.ingress.allow`).
     pub is_limited: bool,
 }

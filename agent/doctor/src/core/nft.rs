@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
 
-/// By `family name`; only families that IPv4 packets pass.
+/// Returns the tables, keyed by `family name`. Includes only the families that IPv4 packets traverse.
 pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     let mut tables: BTreeMap<String, Table> = BTreeMap::new();
     let objects = ruleset["nftables"].as_array().into_iter().flatten();
@@ -42,7 +42,7 @@ fn word<'a>(object: &'a Value, key: &str) -> &'a str {
     object[key].as_str().unwrap_or_default()
 }
 
-/// A map of verdicts is as good as a rule for each of its elements.
+/// Parses one rule. A verdict map yields one rule for each of its elements.
 fn read(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
     let mut fit = Fit::Yes;
     let rule = |fit, action| Rule {
@@ -112,13 +112,13 @@ fn fits(left: &Value, right: &Value, packet: &Packet<'_>) -> Fit {
             _ => Fit::Maybe,
         },
         (_, Value::String(key), _) if key == "state" => Fit::of(right == "new"),
-        // Nobody has led it elsewhere.
+        // The packet has not been NATed.
         (_, Value::String(key), _) if key == "status" => Fit::No,
         (_, _, Value::String(field)) if field == "dport" => {
             Fit::of([Some(packet.protocol), Some("th")].contains(&protocol))
                 .min(fits_port(right, packet.port))
         }
-        // Of another protocol, such as IPv6.
+        // A field of another protocol, such as IPv6.
         (_, _, Value::String(_))
             if !["ether", "ip", "th", packet.protocol]
                 .map(Some)
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::core::packets::dropped_by;
 
-    /// What nft 1.0.6 prints of a table like that of many servers.
+    /// The output of nft 1.0.6 for a typical server's table.
     const RULESET: &str = r#"{"nftables": [
         {"chain": {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "prio": 0, "policy": "drop"}},
         {"rule": {"family": "inet", "table": "filter", "chain": "input", "expr": [{"vmap": {"key": {"ct": {"key": "state"}},
@@ -186,7 +186,7 @@ mod tests {
             dropped_by(&tables(&ruleset, &packet)["inet filter"], "input")
         };
         assert_eq!(dropped("tcp", 85), None);
-        // Perhaps the other nodes are there.
+        // The other nodes may be in the allowed range.
         assert_eq!(dropped("udp", 4789), None);
         for (protocol, port) in [("tcp", 2377), ("udp", 7946), ("udp", 85)] {
             assert_eq!(

@@ -3,20 +3,20 @@
 
 use std::net::Ipv4Addr;
 
-/// So many nodes are named in a command.
+/// Max number of nodes that a command lists.
 const NAMED: usize = 20;
 
-/// What keeps the firewall.
+/// The tool that manages the firewall.
 pub enum Keeper<'a> {
     /// With the zone of the interface towards the other nodes.
     Firewalld(&'a str),
     Ufw,
     Iptables,
-    /// Nobody but the user keeps this table of nftables.
+    /// An nftables table that the user maintains by hand.
     User(&'a str),
 }
 
-/// `closed` has protocols and ports.
+/// Builds the command that opens the `closed` protocols and ports to `peers`.
 pub fn command(keeper: &Keeper<'_>, peers: &[Ipv4Addr], closed: &[(&str, u16)]) -> String {
     let nodes: Vec<String> = peers.iter().map(ToString::to_string).collect();
     if !(1..=NAMED).contains(&nodes.len()) {

@@ -9,9 +9,9 @@ pub struct Packet<'a> {
     /// `tcp` or `udp`.
     pub protocol: &'a str,
     pub port: u16,
-    /// Interface that it comes in by.
+    /// Input interface.
     pub from: &'a str,
-    /// Interface that it leaves by; `None`: it is for this host.
+    /// Output interface. `None` if the packet is for this host.
     pub to: Option<&'a str>,
 }
 
@@ -21,7 +21,7 @@ impl Packet<'_> {
     }
 }
 
-/// Whether a rule is about the packet.
+/// Whether a rule matches the packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     No,
@@ -43,7 +43,7 @@ impl Fit {
     }
 }
 
-/// `eth+` in iptables and `eth*` in nftables stand for all names that begin so.
+/// Matches an interface name. `eth+` in iptables and `eth*` in nftables match all names with that prefix.
 pub fn fits_interface(pattern: &str, name: &str) -> Fit {
     match pattern.strip_suffix(['+', '*']) {
         Some(start) => Fit::of(name.starts_with(start)),
@@ -58,7 +58,7 @@ pub enum Action {
     Return,
     Jump(String),
     Goto(String),
-    /// It counts, logs or marks.
+    /// A non-terminating action: the rule counts, logs or marks.
     Nothing,
 }
 
@@ -66,7 +66,7 @@ pub enum Action {
 pub struct Rule {
     pub fit: Fit,
     pub action: Action,
-    /// As the user knows it.
+    /// The rule as shown to the user.
     pub text: String,
 }
 
@@ -74,7 +74,7 @@ pub struct Rule {
 pub struct Chain {
     /// `input` or `forward`, if packets enter the table here.
     pub hook: Option<String>,
-    /// What happens to packets that no rule decided about, if they are dropped: in the words of a rule.
+    /// If the chain's policy is to drop, the policy as shown to the user.
     pub drops_rest: Option<String>,
     pub rules: Vec<Rule>,
 }
@@ -82,17 +82,17 @@ pub struct Chain {
 /// Chains by name.
 pub type Table = BTreeMap<String, Chain>;
 
-/// Better ones are greater.
+/// Ordered from least to most permissive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
-    /// By this rule.
+    /// Holds the text of the rule that dropped the packet.
     Dropped(String),
     /// No rule of the chain decided.
     Through,
     Accepted,
 }
 
-/// The rule that drops the packet for which the table was read.
+/// Returns the rule that drops the packet for which the table was parsed.
 pub fn dropped_by(table: &Table, hook: &str) -> Option<String> {
     let entries = table.values().filter(|chain| chain.hook.as_deref() == Some(hook));
     let mut dropped = entries.filter_map(|chain| match fate(table, &chain.rules) {
@@ -176,7 +176,7 @@ mod tests {
         let by = |policy, rules| dropped_by(&table(policy, rules), "input");
         assert_eq!(by(None, vec![rule(Fit::Maybe, Action::Drop)]), None);
         assert_eq!(by(Some("policy"), vec![rule(Fit::Maybe, Action::Accept)]), None);
-        // Whether it fits or not, the packet is dropped.
+        // The packet is dropped whether or not the rule matches.
         let anyway = vec![rule(Fit::Maybe, Action::Drop)];
         assert_eq!(by(Some("policy"), anyway).as_deref(), Some("policy"));
     }

@@ -3,7 +3,7 @@
 
 use skep_model::api::finding::{Finding, Severity};
 
-/// Faults that cause others, the first cause first.
+/// Ids of findings that cause other findings, root cause first.
 const CAUSES: [&str; 7] = [
     "docker-swarm",
     "disk",
@@ -14,7 +14,7 @@ const CAUSES: [&str; 7] = [
     "firewall-ports",
 ];
 
-/// Sorts, and takes out what was found twice.
+/// Sorts the findings, and removes ignored, duplicate and already explained ones.
 pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
     findings.retain(|finding| !ignored.contains(&finding.id));
     let place = |id: &str| {
@@ -28,11 +28,11 @@ pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
         (b.severity, a_place, &a.id, &a.text).cmp(&(a.severity, b_place, &b.id, &b.text))
     });
     findings.dedup();
-    // Docker's own swarm uses the ports that Skep needs, and nobody should stop that swarm to free them.
+    // Docker's own swarm uses the ports that Skep needs. Do not advise stopping it to free them.
     if findings.iter().any(|finding| finding.id == "docker-swarm") {
         findings.retain(|finding| finding.id != "ports-in-use");
     }
-    // The firewall's rule is the reason why packets of other nodes do not come.
+    // A closed port already explains why packets from other nodes do not arrive.
     let rules = findings.iter().filter(|finding| finding.id == "firewall-ports");
     let closed: Vec<u16> = rules.flat_map(|finding| finding.ports.clone()).collect();
     let is_explained = |finding: &Finding| {

@@ -10,13 +10,13 @@ const UNIT: &str = "skep-backup.service";
 /// How long `skep status` waits for systemd.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// `None` also where systemd does not run or does not answer.
+/// Returns a finding if the last backup failed. Returns `None` if systemd does not run or does not respond.
 pub async fn failure() -> Option<Finding> {
     sd_notify::booted().ok().filter(|is_booted| *is_booted)?;
     judge(property(UNIT, "ActiveState")).await
 }
 
-/// `answer` gives the `ActiveState` of the unit.
+/// `query` yields the unit's `ActiveState`.
 async fn judge(answer: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
     let asked = timeout(ANSWER, answer).await;
     let state = asked.unwrap_or_else(|late| Err(late.into()));

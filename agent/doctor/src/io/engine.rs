@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::core::engine::Silence;
 
-/// Only of dockerd itself: systemd logs for the same unit.
+/// journalctl arguments for dockerd's last log line. Filters by command, because systemd logs under the same unit.
 const LAST_WORDS: [&str; 7] = [
     "--unit=docker.service",
     "_COMM=dockerd",
@@ -22,10 +22,10 @@ const LAST_WORDS: [&str; 7] = [
     "--no-pager",
 ];
 
-/// `socket`: that of the Engine.
+/// Finds out why the Engine at `socket` does not respond.
 ///
 /// # Errors
-/// When systemd cannot be asked.
+/// systemd cannot be queried.
 pub async fn silence(socket: &Path) -> anyhow::Result<Silence> {
     let mut silence = Silence {
         is_installed: system::docker_installed(socket),
@@ -47,10 +47,10 @@ pub async fn silence(socket: &Path) -> anyhow::Result<Silence> {
     Ok(silence)
 }
 
-/// Where there is no systemd, nobody moves Docker's socket.
+/// Returns where dockerd listens. Returns the default without systemd, because Docker's socket is never moved there.
 ///
 /// # Errors
-/// When systemd cannot be asked, or Docker's settings cannot be read.
+/// systemd cannot be queried, or Docker's settings cannot be read.
 pub async fn listening() -> anyhow::Result<Listening> {
     if !sd_notify::booted()? {
         return Ok(Listening::default());

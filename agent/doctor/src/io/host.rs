@@ -25,13 +25,13 @@ use crate::core::host::Facts;
 use crate::core::known::Known;
 
 const BPFFS: &str = "/sys/fs/bpf";
-/// Commands that the agent runs, and the packages that have them.
+/// Commands that the agent runs, and the packages that provide them.
 const COMMANDS: [(&str, &str); 3] = [
     ("nft", "nftables"),
     ("iptables", "iptables"),
     ("nsenter", "util-linux"),
 ];
-/// Programs that set the clock, as the kernel names their processes: at most 15 characters.
+/// Process names of time services, truncated to the kernel's 15 characters.
 const TIME_SERVICES: [&str; 9] = [
     "chronyd",
     "ntpd",
@@ -43,13 +43,13 @@ const TIME_SERVICES: [&str; 9] = [
     "VBoxService",
     "vmtoolsd",
 ];
-/// The quickest of some writes counts: any one of them may have waited for somebody else's.
+/// Number of test writes. The fastest one counts, because any of them may have queued behind other I/O.
 const WRITES: usize = 5;
 
-/// `data_root`: Docker's directory, if it answers. `known`: what the agent says, if it runs.
+/// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is the agent's report, if it runs.
 ///
 /// # Errors
-/// When something that every Linux host has cannot be read.
+/// Something that every Linux host has cannot be read.
 pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> anyhow::Result<Facts> {
     let directories: Vec<PathBuf> = [Some(state_dir), data_root]
         .into_iter()
@@ -60,7 +60,7 @@ pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> 
     let sync =
         tokio::task::spawn_blocking(move || written.map(|directory| sync_time(&directory)).transpose());
     let names = Identity::stored_names(state_dir);
-    // A certificate that cannot be read is the agent's to tell.
+    // The agent reports an unreadable certificate itself.
     let names = names.ok().flatten();
     Ok(Facts {
         kernel: skep_ebpf_loader::check_kernel().err().unwrap_or_default(),
@@ -81,7 +81,7 @@ pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> 
             .filter_map(neighbours)
             .collect(),
         has_time_service: has_time_service()?,
-        // Those of a member are taken by Skep.
+        // On a swarm member, Skep itself uses these ports.
         taken: if names.is_none() { taken() } else { Vec::new() },
         unreturned: unreturned(known).await?,
         certificate: names.map(|names| (names.issued, names.not_after)),
@@ -89,7 +89,7 @@ pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> 
     })
 }
 
-/// Without `nft`, the missing command is the fault.
+/// Returns why `nft` rejects Skep's rules. A missing `nft` is reported separately.
 async fn refused_rules() -> Option<String> {
     if !system::has_command("nft") {
         return None;
@@ -102,7 +102,7 @@ fn has_modules() -> bool {
     Path::new("/lib/modules").join(release.trim()).is_dir()
 }
 
-/// Tries whether the kernel makes a VXLAN device, in a network namespace that ends at once.
+/// Tests whether the kernel can create a VXLAN device, in a temporary network namespace.
 async fn make_vxlan() -> anyhow::Result<()> {
     let (connection, handle, _) = namespace::in_new(rtnetlink::new_connection)??;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -111,7 +111,7 @@ async fn make_vxlan() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The directory, or the closest one above it that is there.
+/// The directory, or its nearest existing ancestor.
 fn there(directory: &Path) -> PathBuf {
     let mut above = directory.ancestors();
     above
@@ -120,7 +120,7 @@ fn there(directory: &Path) -> PathBuf {
         .to_path_buf()
 }
 
-/// One for each file system.
+/// Free space of the directories, with one entry per file system.
 fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Room)>> {
     let (mut disks, mut devices) = (Vec::new(), Vec::new());
     for directory in directories {
@@ -136,7 +136,7 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Room)>> {
     Ok(disks)
 }
 
-/// Blocking. A disk that cannot be written to is told by its [`disks`].
+/// Measures the latency of a synced write. Blocks. Returns zero for an unwritable disk, which [`disks`] reports.
 fn sync_time(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let Ok(mut file) = File::create(&path) else {
@@ -150,12 +150,12 @@ fn sync_time(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
     };
     let times: std::io::Result<Vec<Duration>> = (0..WRITES).map(|_| write()).collect();
     fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
-    // As above: it is full.
+    // A failed write means a full disk, which is reported separately.
     let quickest = times.ok().and_then(|times| times.into_iter().min());
     Ok((directory.to_path_buf(), quickest.unwrap_or_default()))
 }
 
-/// `None`: the kernel tracks none yet.
+/// Used and max conntrack entries. Returns `None` if conntrack is not loaded yet.
 fn connections() -> Option<(u64, u64)> {
     let read = |name| {
         let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
@@ -164,7 +164,7 @@ fn connections() -> Option<(u64, u64)> {
     Some((read("count")?, read("max")?))
 }
 
-/// Entries and limit of a table of neighbours. Only the host's first network namespace has these files.
+/// Entries and limit of a neighbour table. Only the initial network namespace has these files.
 fn neighbours((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
     let counts = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
     let entries = counts.lines().nth(1)?.split_whitespace().next()?;
@@ -178,14 +178,14 @@ fn neighbours((family, table): (&'static str, &str)) -> Option<(&'static str, u6
 
 fn has_time_service() -> anyhow::Result<bool> {
     let processes = fs::read_dir("/proc").context("read /proc")?;
-    // Some end meanwhile.
+    // Processes may exit during the scan.
     let mut names = processes
         .flatten()
         .flat_map(|process| fs::read_to_string(process.path().join("comm")));
     Ok(names.any(|name| TIME_SERVICES.contains(&name.trim())))
 }
 
-/// Ports that Skep needs and something else has.
+/// Ports that Skep needs but another process uses.
 fn taken() -> Vec<(&'static str, u16)> {
     let is_taken = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
     let all = Ipv4Addr::UNSPECIFIED;
@@ -202,7 +202,7 @@ fn taken() -> Vec<(&'static str, u16)> {
     taken
 }
 
-/// Nodes to which the kernel sends by another interface than the one they reach this node by, if it drops packets for that.
+/// Finds the peers whose packets strict `rp_filter` drops, because the route to them uses another interface than the underlay.
 async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
     let Some(member) = &known.member else {
         return Ok(None);
@@ -210,7 +210,7 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
     let links = Links::open()?;
     let snapshot = links.snapshot().await?;
     let Some(underlay) = snapshot.by_address(member.address) else {
-        // The agent says that.
+        // The agent reports a missing address itself.
         return Ok(None);
     };
     if !sysctl::is_strict(&underlay.name)? {

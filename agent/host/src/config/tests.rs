@@ -86,7 +86,7 @@ fn the_example_shows_the_defaults() {
         let at = left.iter().position(|setting| setting.name == entry.key);
         let setting = left.remove(at.unwrap_or_else(|| panic!("{} is there twice, or hidden", entry.key)));
         match setting.name.as_str() {
-            // It depends on the host.
+            // This default depends on the host.
             "docker-socket" => assert_eq!(entry.value, docker_socket::PLAIN),
             "ingress-hook" => assert_eq!(setting.value, None),
             _ => assert_eq!(

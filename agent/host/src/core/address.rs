@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// The port of a manager unless told otherwise.
+/// The default port of a manager.
 pub const DEFAULT_PORT: u16 = 2377;
 
 /// A network interface of this node that is up.
@@ -46,7 +46,7 @@ pub enum AddressError {
 }
 
 impl AddressError {
-    /// Replaces the error for text that is no address with `kind`, which names the option.
+    /// Replaces `NotAnAddress` with `kind`, which names the option.
     #[must_use]
     pub fn of(self, kind: AddressError) -> AddressError {
         if self == AddressError::NotAnAddress {
@@ -102,7 +102,7 @@ pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr,
     }
 }
 
-/// The address to advertise: what was asked for, else the only one this system has.
+/// The address to advertise: the requested one, or else the only one that this system has.
 pub fn advertise(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr, u16), AddressError> {
     if text.is_empty() {
         return Ok((only_address(interfaces)?, port));
@@ -167,7 +167,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     found.map(|(_, address)| address).ok_or(AddressError::None)
 }
 
-/// Whether Docker or Skep made this interface, judged by its name. Docker also ignores the addresses of its own networks.
+/// Whether Docker or Skep created this interface, judged by its name. Docker also ignores the addresses of its own networks.
 fn made_by_us_or_docker(name: &str) -> bool {
     name == "lo"
         || ["docker", "br-", "veth", "skep"]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Where each hierarchy of control groups is mounted, with the group that is its root there. `""`: version 2.
+/// The mount point and root cgroup of each cgroup hierarchy, by v1 controller. The key `""` is cgroup v2.
 pub type Mounts = BTreeMap<String, (PathBuf, PathBuf)>;
 
-/// From `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
+/// Parses `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
 pub fn mounts(text: &str) -> Mounts {
     let mut mounts = Mounts::new();
     for line in text.lines() {
@@ -34,8 +34,7 @@ pub fn mounts(text: &str) -> Mounts {
     mounts
 }
 
-/// The folder of a process's group, from `/proc/PID/cgroup` (cgroups(7)). `controller`: of version 1; `""`: version 2. `None`: the
-/// process is in no group of its own.
+/// Finds a process's cgroup directory in `/proc/PID/cgroup` (cgroups(7)). `controller` is a v1 controller, or `""` for v2. Returns `None` if the process is in the root cgroup.
 pub fn folder(mounts: &Mounts, groups: &str, controller: &str) -> Option<PathBuf> {
     let group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -5,15 +5,15 @@
 const LEAST_BYTES: u64 = 1 << 20;
 const LEAST_FILES: u64 = 16;
 
-/// ext4 counts up to this many blocks as free that not even root gets (`ext4_set_resv_clusters` in fs/ext4/super.c).
+/// ext4 reports up to this many blocks as free that even root cannot use (`ext4_set_resv_clusters` in fs/ext4/super.c).
 const HELD_BACK: u64 = 4096;
 
-/// How many blocks root can still write, from those that statvfs(3) calls free and those that it calls available to all users.
+/// The number of blocks that root can still write, given the `f_bfree` and `f_bavail` of statvfs(3).
 pub fn blocks_for_root(free: u64, available: u64) -> u64 {
     available.max(free.saturating_sub(HELD_BACK))
 }
 
-/// What a file system has left.
+/// Free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     pub is_read_only: bool,
@@ -23,8 +23,7 @@ pub struct Room {
 }
 
 impl Room {
-    /// Why nothing more should be stored here, as text that follows the directory's name. If there was a shortage before (`was_short`),
-    /// twice the room is needed to end it, so that the state does not flap.
+    /// Returns why nothing more should be stored here, as text to append to the directory's name. After a shortage (`was_short`), the thresholds are doubled, so that the state does not flap.
     pub fn shortage(&self, was_short: bool) -> Option<&'static str> {
         let factor = if was_short { 2 } else { 1 };
         let lacks = |free: Option<u64>, least: u64| free.is_some_and(|free| free < least * factor);

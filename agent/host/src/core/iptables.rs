@@ -4,14 +4,14 @@ pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
 pub const DEFAULT_BRIDGE: &str = "docker0";
 
-/// Whether Docker made this interface for containers. Its bridges are named by the first twelve digits of the network's id.
+/// Whether Docker created this interface for containers. Docker names its bridges after the first twelve digits of the network's id.
 pub fn is_dockers(interface: &str) -> bool {
     let id = interface.strip_prefix("br-");
     matches!(interface, GATEWAY_BRIDGE | DEFAULT_BRIDGE)
         || id.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
-/// Splits a rule into words. Comments and prefixes of the log stand in quotes.
+/// Splits a rule into words. Comments and log prefixes are quoted.
 pub fn words(rule: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut characters = rule.chars();

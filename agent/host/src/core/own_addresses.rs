@@ -1,6 +1,4 @@
-//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has
-//! that address. The node replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `card.rs` handles
-//! DHCP changes.
+//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `card.rs` handles DHCP changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -41,8 +39,7 @@ pub fn is_here(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl OwnAddresses {
-    /// Whether the advertised address belongs to another host. An address that a router translates was never on a card (`had_card`),
-    /// and is kept as long as the local data path address is on this host.
+    /// Whether the advertised address belongs to another host. An address that a router translates was never on a NIC (`had_card`), and is kept as long as the local data path address is on this host.
     fn is_lost(&self, had_card: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_here(self.advertise.ip(), interfaces)
             && (had_card || !is_here(local_address(nat, self.data_path), interfaces))
@@ -51,7 +48,7 @@ impl OwnAddresses {
     /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
     ///
     /// # Errors
-    /// An option is invalid or missing. Traffic of a separate data path never moves to another card by itself.
+    /// An option is invalid or missing. Traffic of a separate data path never moves to another NIC automatically.
     pub fn next(
         &self,
         options: &AddressOptions,
@@ -118,7 +115,7 @@ impl OwnAddresses {
 mod tests {
     use super::*;
 
-    /// `stored` and the result: listen, advertise and data path address. `options`: the same, with `-` for none.
+    /// `stored` and the result list the listen, advertise and data path address. `options` has the same form, with `-` for an unset option.
     fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnError> {
         let words: Vec<&str> = stored.split(' ').collect();
         let stored = OwnAddresses {

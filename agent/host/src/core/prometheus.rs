@@ -13,11 +13,11 @@ pub enum Kind {
 
 pub type Label<'a> = (&'a str, &'a str);
 
-/// A page of metrics.
+/// Builds a response in the text format.
 #[derive(Clone, Debug, Default)]
 pub struct Text(String);
 
-/// The lines of one metric. It has a head as soon as it has a value.
+/// The lines of one metric. Its `HELP` and `TYPE` lines are written with the first sample.
 pub struct Family<'a> {
     text: &'a mut String,
     name: &'a str,
@@ -51,7 +51,7 @@ impl Family<'_> {
         self.add_part("", labels, value);
     }
 
-    /// `suffix`: behind the name, as histograms have it.
+    /// Adds a sample whose name has a `suffix`, such as a histogram's `_bucket`.
     pub fn add_part(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
         let name = self.name;
         if let Some((kind, help)) = self.head.take() {

@@ -10,10 +10,10 @@ use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// What `iptables-save` prints, first that of the variant in use. The other variant's only if it has rules or drops packets.
+/// Returns the output of `iptables-save`, starting with the variant in use. Includes the other variant only if it has rules or drops packets.
 ///
 /// # Errors
-/// When a command that is there fails.
+/// An installed command fails.
 pub async fn saved() -> anyhow::Result<Vec<String>> {
     saved_by("iptables", "/proc/net/ip_tables_names").await
 }
@@ -21,12 +21,12 @@ pub async fn saved() -> anyhow::Result<Vec<String>> {
 /// Returns the output of `ip6tables-save`, as [`saved`] does for IPv4.
 ///
 /// # Errors
-/// When a command that is there fails.
+/// An installed command fails.
 pub async fn saved_v6() -> anyhow::Result<Vec<String>> {
     saved_by("ip6tables", "/proc/net/ip6_tables_names").await
 }
 
-/// The file `legacy_tables` lists the tables of the legacy variant. The command of that variant would make them where they are missing.
+/// The file `legacy_tables` lists the legacy variant's tables. It is checked first, because running the legacy command would create missing tables.
 async fn saved_by(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
     let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
         return Ok(Vec::new());
@@ -48,12 +48,12 @@ fn does_something(saved: &str) -> bool {
     saved.contains("\n-A ") || saved.contains(" DROP [")
 }
 
-/// Without comments, which hold the time.
+/// The rule lines. Omits comments, which contain timestamps.
 fn rules(saved: &str) -> Vec<&str> {
     saved.lines().filter(|line| line.starts_with("-A ")).collect()
 }
 
-/// What `nft` lists; nothing if it is not installed.
+/// Returns the nftables ruleset as JSON, or null if `nft` is not installed.
 ///
 /// # Errors
 /// When it fails.

@@ -60,7 +60,7 @@ pub async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response
     Ok(response.map_err(|_| WebError::Timeout(timeout))??)
 }
 
-/// Unix seconds before which the server wants no other try, if it says so. `now`: Unix seconds.
+/// The earliest retry time from the `Retry-After` header, if there is one. Times are Unix seconds.
 pub fn retry_at(headers: &HeaderMap, now: i64) -> Option<i64> {
     moment(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
 }

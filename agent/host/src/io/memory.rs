@@ -14,10 +14,10 @@ pub fn keep_little() {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
 }
 
-/// Whatever happens, this process leaves no core dump: keys and secrets would be in it.
+/// Disables core dumps, which would contain keys and secrets.
 ///
 /// # Errors
-/// What the kernel says.
+/// The kernel refuses the `prctl` call.
 pub fn forbid_dumps() -> nix::Result<()> {
     set_dumpable(false)
 }

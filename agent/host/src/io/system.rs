@@ -76,14 +76,14 @@ pub fn memory() -> Result<u64, SystemError> {
         .ok_or_else(|| SystemError::Memory(std::io::ErrorKind::InvalidData.into()))
 }
 
-/// What the file system of a directory has left for root.
+/// The free space that root can use on a directory's file system.
 ///
 /// # Errors
-/// What the kernel says of the directory.
+/// statvfs(3) fails.
 pub fn room(directory: &Path) -> std::io::Result<Room> {
     let found = statvfs(directory)?;
     let blocks = blocks_for_root(found.blocks_free(), found.blocks_available());
-    // A file system that counts none has no limit of its own.
+    // A file system that reports a total of zero has no limit of its own.
     let free = |all: u64, free: u64| (all > 0).then_some(free);
     Ok(Room {
         is_read_only: found.flags().contains(FsFlags::ST_RDONLY),
@@ -92,14 +92,14 @@ pub fn room(directory: &Path) -> std::io::Result<Room> {
     })
 }
 
-/// Where Docker looks for drivers that announce themselves by a file (moby pkg/plugins).
+/// Where Docker looks for plugins that register through a file (moby pkg/plugins).
 const PLUGIN_DIRS: [&str; 3] = [
     "/run/docker/plugins",
     "/etc/docker/plugins",
     "/usr/lib/docker/plugins",
 ];
 
-/// The files there; a folder that is missing has none.
+/// Lists the files in the plugin directories. Skips missing directories.
 pub fn plugin_files() -> BTreeSet<String> {
     let folders = PLUGIN_DIRS.into_iter().flat_map(std::fs::read_dir);
     let entries = folders.flatten().flatten();
@@ -108,7 +108,7 @@ pub fn plugin_files() -> BTreeSet<String> {
         .collect()
 }
 
-/// Docker is on this host: its socket, or its daemon that may start later.
+/// Whether Docker is installed: its socket exists, or a dockerd binary that may start later.
 pub fn docker_installed(socket: &Path) -> bool {
     let usual = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/snap/bin"];
     socket.exists()
@@ -118,7 +118,7 @@ pub fn docker_installed(socket: &Path) -> bool {
             .any(|folder| Path::new(folder).join("dockerd").exists())
 }
 
-/// Whether a command is found by its name alone.
+/// Whether a command is in `PATH`.
 pub fn has_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|folder| folder.join(name).exists())

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use tokio::process::Command;
 
 /// # Errors
-/// What systemctl says.
+/// systemctl fails. The error has its output.
 pub async fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     let output = call(arguments).await?;
     if !output.status.success() {

@@ -1,5 +1,4 @@
-//! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that make the Docker swarm equal,
-//! and notes on what cannot go back. `agent/src/cli/migrate/back.rs` carries the steps out through the Engine API.
+//! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that make the Docker swarm match Skep, and notes on what cannot be migrated back. `agent/src/cli/migrate/back.rs` executes the steps through the Engine API.
 //!
 //! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted anywhere: the next
 //! comparison finds what is still to do.
@@ -23,12 +22,12 @@ use super::notes::Loss;
 use super::old::OldSwarm;
 use super::translate::{Start, TranslateError, translate};
 
-/// Returns the steps that give `docker` what `skep` has within `scope`.
+/// Returns the steps that make `docker` match `skep` within `scope`.
 ///
 /// # Errors
-/// When Skep refuses the settings or a node of the Docker swarm, so that the two cannot be compared.
+/// Skep rejects the settings or a node of the Docker swarm, so the two cannot be compared.
 pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
-    // The translation leaves out exactly those objects that a move leaves behind. Skep lacks them although nobody removed them.
+    // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed them.
     let start = Start {
         node_id: docker.read_from.clone(),
         ..Start::default()
@@ -66,7 +65,7 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Whether Docker has an object with this title, such as `secret key`. Objects that could not move count, too.
+    /// Whether Docker has an object with this title, such as `secret key`. Objects that could not be migrated count too.
     fn exists(&self, title: &str) -> bool {
         self.docker.titles.values().any(|known| known == title)
     }
@@ -77,7 +76,7 @@ impl Comparison<'_> {
             && !self.wanted.objects.services.contains_key(&service.name)
     }
 
-    /// A service of Docker that uses `part`, and that no step changes.
+    /// Returns a Docker service that uses `part` and that no step changes.
     fn lasting_user(&self, part: &Part) -> Option<&str> {
         let lasts = |spec: &&ServiceSpec| {
             !self.is_removed(spec) && !self.wanted.objects.services.contains_key(&spec.name)
@@ -179,8 +178,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// A rolling update would let tasks of the old version run on data of the new version. So a service whose tasks change is stopped
-    /// first. Docker cannot change the mode of a service or its deprecated list of networks, and every update runs a job again.
+    /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling update would let old tasks run on the new version's data.
+    ///
+    /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker cannot update those. Jobs are recreated too, because every update runs a job again.
     fn service(&mut self, spec: ServiceSpec, own: Option<&ServiceSpec>, must_stop: bool) {
         let exists = self.exists(&format!("service {}", spec.name));
         let mut originals = self.docker.services.iter();
@@ -214,7 +214,7 @@ impl Comparison<'_> {
         spec.labels
             .extend(skeps.map(|(key, value)| (key.clone(), value.clone())));
         spec.ca.force_rotate = own.ca.force_rotate;
-        // Docker would make a new unlock key. After a crash at that moment, nobody would know the key.
+        // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at that moment.
         spec.encryption.auto_lock_managers &= own.encryption.auto_lock_managers;
         if spec != own {
             self.difference.steps.push(Step::UpdateSwarm(spec));

@@ -18,10 +18,10 @@ use super::served::not_running_in_docker;
 /// The inventory of each host, by node id.
 pub type Inventories = BTreeMap<String, Inventory>;
 
-/// Contains no secrets.
+/// The tasks that ran before the migration. The record contains no secrets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Baseline {
-    /// By id.
+    /// The recorded services, by id.
     services: BTreeMap<String, RunningService>,
 }
 
@@ -40,8 +40,7 @@ struct RunningTask {
 }
 
 impl Baseline {
-    /// Records the running tasks of the services in `state`. An earlier record with more tasks stays unless the service has changed,
-    /// because the migration itself may have stopped these tasks.
+    /// Records the running tasks of the services in `state`. An earlier record with more tasks is kept unless the service has changed, because the migration itself may have stopped these tasks.
     pub fn update(&mut self, state: &ClusterState, hosts: &Inventories) {
         let steady = state
             .services
@@ -62,7 +61,7 @@ impl Baseline {
         }
     }
 
-    /// Forgets the services that a user has removed. `exists` gets a service's id.
+    /// Forgets the services that a user has removed. `exists` is called with each service's id.
     pub fn retain(&mut self, exists: impl Fn(&String) -> bool) {
         self.services.retain(|id, _| exists(id));
     }
@@ -71,7 +70,7 @@ impl Baseline {
         self.services.is_empty()
     }
 
-    /// One line for each task that does not run in Skep as it did before. Skips the services that a user has changed since.
+    /// Returns one line for each task that does not run in Skep as it did before. Skips the services that a user has changed since.
     pub fn differences(&self, skep: &ClusterState, hosts: &Inventories) -> Vec<String> {
         let mut lines = Vec::new();
         for (id, before) in &self.services {
@@ -85,8 +84,7 @@ impl Baseline {
         lines
     }
 
-    /// Why a service that ran does not run in Docker Swarm. Services are matched by name, because `undo` may give them new ids.
-    /// Without a record, the history of the Docker swarm says which services ran.
+    /// Finds a service that ran before but is not running in Docker Swarm, and returns the reason. Services are matched by name, because `undo` may give them new ids. If the baseline is empty, Docker's task history determines which services ran.
     pub fn not_running_in_docker(&self, docker: &OldSwarm) -> Option<String> {
         let has_run = |service: &OldService| match self.is_empty() {
             true => docker
@@ -116,7 +114,7 @@ fn is_stable(mount: &Mount) -> bool {
     !mount.source.is_empty() && !mount.source.ends_with(".sock") && !varies(mount)
 }
 
-/// At most as many tasks as the service asks for. An update can run more for a moment.
+/// Returns the service's running tasks, capped at the desired number. An update can briefly run more.
 fn running(
     service: &Service,
     hosts: &Inventories,

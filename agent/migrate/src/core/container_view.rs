@@ -1,5 +1,4 @@
-//! Finds services and host rules that depend on something that containers see differently under Skep. `skep migrate plan` lists them.
-//! The notes never quote an environment variable or an argument, because these may hold secrets.
+//! Finds services and host rules that depend on details of container networking that differ under Skep. `skep migrate plan` lists them. The notes never quote an environment variable or an argument, because these may hold secrets.
 
 use std::net::IpAddr;
 
@@ -41,7 +40,7 @@ fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &
         .ports
         .iter()
         .any(|port| port.publish_mode() == PublishMode::Ingress);
-    // In Swarm, the interface on docker_gwbridge makes one more.
+    // In Swarm, the container has one more interface, on docker_gwbridge.
     let last_interface = format!("eth{}", overlays + usize::from(in_mesh));
     let words = words(container);
     let addresses: Vec<IpAddr> = words.iter().filter_map(|word| word.parse().ok()).collect();

@@ -1,8 +1,6 @@
 //! Translates the rules in the iptables chain `DOCKER-USER` into values of `skep.ingress.allow`, and parses the option `--allow`.
 //!
-//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the migration would open that port.
-//! [`rule`] reads single rules, and [`host`] follows packets through the rules of one host. This file combines ports and hosts. Where
-//! one list cannot do what the rules did, the user must answer with `--allow`.
+//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the migration would open that port. [`rule`] parses single rules, and [`host`] evaluates the rules of one host. This file combines ports and hosts. Where one allow list cannot express the rules, the user must decide with `--allow`.
 
 pub mod host;
 pub mod rule;
@@ -26,7 +24,7 @@ use super::old::{OldService, OldSwarm};
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Allowed {
-    /// `None`: all services that are not named.
+    /// The service's name. `None` sets the default for all other services.
     pub service: Option<String>,
     /// A valid value of the label `skep.ingress.allow`.
     pub networks: String,
@@ -46,26 +44,25 @@ impl FromStr for Allowed {
     }
 }
 
-/// What becomes of the rules of all hosts.
+/// The result of translating the rules of all hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Firewall {
     /// The labels to set, including the user's. A later entry overrides an earlier one.
     pub allowed: Vec<Allowed>,
-    /// The rules in `DOCKER-USER`, below the name of their host. Empty if no rule can stop a packet.
+    /// The rules in `DOCKER-USER`, grouped by host. Empty if no rule can block a packet.
     pub rules: Vec<String>,
-    /// Lines for the plan about each service whose rules cannot be translated. The move must not begin while there are any.
+    /// The plan's lines about each service whose rules cannot be translated. The migration must not start while there are any.
     pub unanswered: Vec<String>,
 }
 
-/// Whether a rule in the host's chain `DOCKER-USER` can stop a packet.
+/// Whether a rule in the host's chain `DOCKER-USER` can block a packet.
 pub fn has_rules(host: &HostRules) -> bool {
     !Host::read(host).lines().is_empty()
 }
 
-/// Combines the rules of `hosts` with the user's `answers`. No service becomes more open than it was on any host, unless an answer
-/// says so. An answer without a service replaces the whole translation.
+/// Combines the rules of `hosts` with the user's `--allow` options. No service becomes more open than it was on any host, unless an option says so. An option without a service name replaces the whole translation.
 ///
-/// The swarm's default admits only clients that all services admit, because a service that is made again has no label.
+/// The swarm's default admits only clients that all services admit, because a recreated service has no label.
 pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Firewall {
     let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
     let mut firewall = Firewall {
@@ -101,7 +98,7 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Fire
         if default != Clients::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // Several hosts move in steps. There, an open service needs its label, because an earlier step may have set a default.
+            // Only a single host can do without the labels. Several hosts migrate in steps, and an earlier step may have set a default. An open service then needs its own label.
             firewall.allowed.clear();
         }
     }
@@ -110,7 +107,7 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Fire
 }
 
 impl Firewall {
-    /// Adds the label of `service`, and the question about it if there is one. Returns who may connect.
+    /// Adds the label for `service`, and a note if the user must decide. Returns the clients that may connect.
     fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> Clients {
         let name = &service.spec.name;
         let Verdict { clients, mut reasons } = Verdict::of(hosts, &ports_of(old, service));
@@ -149,7 +146,7 @@ impl Firewall {
         networks
     }
 
-    /// Lines for the plan: the rules, and the labels that take their place.
+    /// Returns the plan's lines about the rules, and about the labels that replace them.
     pub fn lines(&self) -> Vec<String> {
         let labels = self
             .allowed
@@ -205,15 +202,15 @@ impl Host<'_> {
     }
 }
 
-/// Who gets through to all ports of a service on all hosts.
+/// The clients that can reach all ports of a service on all hosts.
 struct Verdict {
     clients: Clients,
-    /// Why `clients` may lock somebody out.
+    /// The reasons why `clients` may be too restrictive.
     reasons: Vec<String>,
 }
 
 impl Verdict {
-    /// Docker Swarm's routing mesh has no IPv6, so differences in IPv6 raise no question.
+    /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker Swarm's routing mesh has no IPv6.
     fn of(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
         let (mut v4, mut v6) = (Clients::all_v4(), Clients::all_v6());
         let mut reasons = Vec::new();
@@ -250,7 +247,7 @@ impl Verdict {
                 }
             }
         }
-        // Whoever limits IPv4 and has no rule for IPv6 does not mean to admit all of IPv6.
+        // A user who restricts IPv4 and has no IPv6 rules does not intend to allow all of IPv6.
         if v4 != Clients::all_v4() && v6 == Clients::all_v6() {
             v6 = Clients::default();
         }

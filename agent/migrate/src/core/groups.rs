@@ -1,5 +1,4 @@
-//! Finds the groups of stacks and services that must move together. The overlay networks of Docker Swarm and of Skep are not
-//! connected, so services that share a network must run on the same side.
+//! Finds the groups of stacks and services that must be migrated together. The overlay networks of Docker Swarm and of Skep are not connected, so services that share a network must run in the same swarm.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,10 +7,10 @@ use skep_orchestrator::state::{ClusterState, networks_of};
 
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// Stacks, and services outside of stacks, that are connected through overlay networks.
+/// A set of stacks and standalone services that are connected through overlay networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
-    /// Such as `stack shop` and `service web`.
+    /// The titles of the members, such as `stack shop` and `service web`.
     pub members: BTreeSet<String>,
     /// The names of the overlay networks.
     pub networks: BTreeSet<String>,

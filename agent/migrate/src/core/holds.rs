@@ -1,8 +1,6 @@
 //! Decides which volumes and images a migration protects on a host, and which of them stay protected afterwards.
 //!
-//! Docker prunes whatever no container uses, and a migration removes the containers of all tasks. A clean-up service that starts first
-//! would delete the data of the others. So a *hold*, an idle container, uses the volumes and images meanwhile. A hold runs, because
-//! `docker system prune` removes stopped containers first. `agent/src/cli/migrate/holds.rs` creates the containers.
+//! Pruning removes whatever no container uses, and a migration removes the containers of all tasks. A cleanup service that starts first would delete the data of the other services. So an idle container, called a *hold*, keeps the volumes and images in use meanwhile. A hold must be running, because `docker system prune` removes stopped containers first. `agent/src/cli/migrate/holds.rs` creates the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +11,9 @@ use super::inventory::{Inventory, TaskContainer, is_anonymous};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// Each volume with the task that used it, if any.
+    /// Local volumes, each with the task that used it, if any.
     LocalVolumes(BTreeMap<String, Option<String>>),
-    /// Volumes of plugins, or with options. This hold never starts, because that would attach or mount them. `prune` leaves them alone.
+    /// Plugin volumes and volumes with options. This hold is never started, because that would attach or mount them. `prune` leaves them alone.
     OtherVolumes(BTreeSet<String>),
     Image {
         id: String,
@@ -44,7 +42,7 @@ impl Hold {
         !matches!(self, Hold::OtherVolumes(_))
     }
 
-    /// A short text that differs between holds of different things.
+    /// Returns a short hash of the hold's volumes or image.
     pub fn id(&self) -> String {
         let content: Vec<&str> = self
             .volumes()
@@ -56,7 +54,7 @@ impl Hold {
         hex::encode(&digest.as_ref()[..6])
     }
 
-    /// One line for each volume or image whose user is known.
+    /// Returns one line for each volume or image whose user is known.
     pub fn lines(&self) -> Vec<String> {
         match self {
             Hold::LocalVolumes(volumes) => volumes
@@ -71,7 +69,7 @@ impl Hold {
     }
 }
 
-/// The holds that the host needs besides the `existing` ones. `images` has the ids of the images that services name.
+/// Returns the holds that the host needs besides the `existing` ones. `images` has the ids of the images that services refer to.
 ///
 /// All named volumes are held, because a worker cannot know which of them a service needs.
 pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hold]) -> Vec<Hold> {
@@ -112,14 +110,13 @@ pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hol
     holds
 }
 
-/// A stopped container beside a running one of the same service may be of an earlier version.
+/// Returns false for a stopped container if its service also has a running one. The stopped one may belong to an earlier version.
 fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
     let mut running = inventory.tasks.iter().filter(|other| other.is_running);
     task.is_running || !running.any(|other| other.service_id == task.service_id)
 }
 
-/// What stays protected after the `holds` are released: what a task's container used before, and no container uses now. Examples are
-/// anonymous volumes, and the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
+/// Returns the holds that must remain after `holds` are released. They cover what a task's container used before and no container uses now, such as anonymous volumes and the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
 pub fn kept(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
     let (mut kept, mut volumes) = (Vec::new(), BTreeMap::new());
     for hold in holds {

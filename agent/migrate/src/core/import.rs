@@ -1,6 +1,4 @@
-//! Makes the commands that bring services of the translated old swarm into a running Skep swarm, with the networks, secrets and configs
-//! that they need. All objects keep their ids. The commands are tried on a copy of Skep's state, so that a refusal is known before the
-//! services stop in Docker Swarm.
+//! Builds the commands that import translated services into a running Skep swarm, with the networks, secrets and configs that they need. All objects keep their ids. The commands are first applied to a copy of Skep's state, so that a rejection is known before the services stop in Docker Swarm.
 
 use std::collections::BTreeSet;
 
@@ -22,20 +20,20 @@ pub enum ImportError {
 /// What to import besides the services.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rest {
-    /// Only what the services need.
+    /// Import only the objects that the services need.
     Needed,
-    /// Also networks, secrets and configs that no service needs.
+    /// Also import the networks, secrets and configs that no service needs.
     All,
 }
 
 #[derive(Default)]
 pub struct Import {
     pub changes: Vec<Change>,
-    /// Why objects that no service needs were left out.
+    /// The errors for unused objects that could not be imported.
     pub left_out: Vec<String>,
 }
 
-/// The swarm with which the first host starts. The swarm has all networks, so that no new network takes one of their subnets.
+/// Returns the initial state for the first migrated host. It keeps all networks, so that no new network takes one of their subnets.
 pub fn without_services(state: &ClusterState) -> ClusterState {
     let mut state = state.clone();
     state.services.clear();
@@ -45,8 +43,7 @@ pub fn without_services(state: &ClusterState) -> ClusterState {
     state
 }
 
-/// Copies these services with their tasks from `from`, in place of those that `state` has. Adds the networks, secrets and configs
-/// that the services need. The result is only for [`import`] and for the way back: its addresses may clash.
+/// Copies the services `ids` and their tasks from `from` into `state`, replacing existing ones. Also copies the networks, secrets and configs that they need. Addresses in the result may clash, so use it only for [`import`] and for undoing a migration.
 pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeSet<String>) {
     for service in ids.iter().filter_map(|id| from.services.get(id)) {
         state.services.insert(service.id.clone(), service.clone());
@@ -77,8 +74,7 @@ fn needed_by(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     networks.chain(references(&spec.task.container).map(|(_, reference)| &reference.id))
 }
 
-/// The names of the services that both swarms have under different ids. The move keeps ids, so somebody has deployed such a service on
-/// the wrong side.
+/// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so such a service was deployed to the wrong swarm.
 pub fn on_wrong_side(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
     let services = old.services.values().filter(|service| {
         let namesake = skep.service_named(&service.spec.name);
@@ -87,10 +83,10 @@ pub fn on_wrong_side(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
     services.map(|service| service.spec.name.clone()).collect()
 }
 
-/// The commands that bring the services `ids` of `from` into `skep`. A service that `skep` has already gets the spec from `from`.
+/// Returns the commands that import the services `ids` from `from` into `skep`. A service that `skep` already has is updated to the spec in `from`.
 ///
 /// # Errors
-/// When Skep would refuse one of the services, or something that they need.
+/// Skep would reject one of the services, or an object that they need.
 pub fn import(
     from: &ClusterState,
     skep: &ClusterState,
@@ -142,7 +138,7 @@ pub fn import(
     Ok(import)
 }
 
-/// The id, the title and the command of each network, secret and config that `skep` lacks.
+/// Returns the id, the title and the create command of each network, secret and config that `skep` lacks.
 fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, String, Change)> {
     let mut missing = Vec::new();
     for (id, network) in from

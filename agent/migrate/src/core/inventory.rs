@@ -10,11 +10,11 @@ pub type HostVolumes = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
-    /// Includes stopped containers.
+    /// The task containers, including stopped ones.
     pub tasks: Vec<TaskContainer>,
     /// The volumes of the local driver without options. Their data exists only on this host.
     pub local_volumes: BTreeSet<String>,
-    /// The ids of the images that came from no registry.
+    /// The ids of the images that were not pulled from a registry.
     pub local_images: BTreeSet<String>,
 }
 
@@ -25,12 +25,12 @@ pub struct TaskContainer {
     pub service_name: String,
     pub is_running: bool,
     pub image_id: String,
-    /// The name of the volume or the path on the host, by the path in the container.
+    /// Maps each mount path in the container to a volume name or a host path.
     pub mounts: BTreeMap<String, String>,
 }
 
 impl TaskContainer {
-    /// The path in the container and the name of each volume.
+    /// Returns the mount path and the name of each volume.
     pub fn volumes(&self) -> impl Iterator<Item = (&String, &String)> {
         self.mounts.iter().filter(|(_, source)| !source.starts_with('/'))
     }
@@ -41,7 +41,7 @@ pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The plan's section on the anonymous volumes of running tasks. `hosts` are names with their inventories.
+/// Returns the plan's section on the anonymous volumes of running tasks. `hosts` yields each host's name and inventory.
 pub fn anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) -> Option<String> {
     let mut lines = BTreeSet::new();
     for (host, inventory) in hosts {

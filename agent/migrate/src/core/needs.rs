@@ -1,5 +1,4 @@
-//! Says what a service needs while its swarm moves host by host: which hosts have its data, which hosts can run it, and whether it
-//! may run in Docker Swarm and in Skep at the same time. `steps.rs` orders the move by these answers.
+//! Determines what a service needs while its swarm is migrated host by host: which hosts have its data, which hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. `steps.rs` uses this to order the migration.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +21,7 @@ pub fn is_global(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Global services mount these folders to watch their hosts, often without `read_only`.
+/// Global services mount these directories to monitor their hosts, often without `read_only`.
 const OF_THE_HOST: [&str; 7] = [
     "/proc",
     "/sys",
@@ -33,7 +32,7 @@ const OF_THE_HOST: [&str; 7] = [
     "/var/lib/docker",
 ];
 
-/// Every host has these, and services mount them read-only.
+/// These paths exist on every host, and services mount them read-only.
 const ON_EVERY_HOST: [&str; 8] = [
     "/etc/localtime",
     "/etc/timezone",
@@ -59,8 +58,7 @@ fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     }
 }
 
-/// Whether a task may need files in this mount that only its own host has. A global service runs on every host, so what it only reads
-/// does not count.
+/// Whether a task may need files in this mount that only its own host has. Read-only bind mounts of a global service do not count, because it runs on every host.
 fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     let source = mount.source.as_str();
     match mount.kind() {
@@ -71,7 +69,7 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
         }
         MountKind::Bind => holds_data(spec, mount),
         MountKind::Volume => {
-            // The option `device` names a folder or a disk of the host, or else a share such as `:/export` or `//server/share`.
+            // The option `device` names either a directory or disk of the host, or a share such as `:/export` or `//server/share`.
             let device = mount.volume.driver.options.get("device");
             let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
             is_local_volume(mount) || is_device
@@ -80,7 +78,7 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     }
 }
 
-/// The mounts because of which the service's tasks must start on their old hosts.
+/// Returns the mounts that tie the service's tasks to their old hosts.
 pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.task.container.mounts.iter();
     mounts.filter(|mount| !is_off(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
@@ -100,7 +98,7 @@ fn is_off(spec: &ServiceSpec, label: &str) -> bool {
     spec.labels.get(label).is_some_and(|value| value == "false")
 }
 
-/// Whether the service may run on both sides at the same time.
+/// Whether the service may run in both swarms at the same time.
 pub fn may_overlap(spec: &ServiceSpec) -> bool {
     let has_data = spec
         .task
@@ -111,7 +109,7 @@ pub fn may_overlap(spec: &ServiceSpec) -> bool {
     !has_data && !is_off(spec, OVERLAP_LABEL)
 }
 
-/// The ids of the services that run on both sides during the whole move, each task on the side of its host.
+/// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the swarm that its host belongs to.
 pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
     let follows_hosts = |id: &String| {
         let spec = &state.services[id].spec;
@@ -123,7 +121,7 @@ pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
         .collect()
 }
 
-/// The ids of the nodes on which the service has data that it must find again. `state` is the translation of the swarm with `tasks`.
+/// Returns the ids of the nodes that hold data which the service still needs. `state` is the translated swarm, and `tasks` are its old tasks.
 pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
     let spec = &service.spec;
     let has_data = has_host_data(spec);
@@ -143,7 +141,7 @@ pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) ->
     ids.filter(|id| state.nodes.contains_key(*id)).cloned().collect()
 }
 
-/// Whether the service wants to have running tasks, and the node could get one of them.
+/// Whether the service should have running tasks, and the node is eligible for one of them.
 pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
     let has_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
     has_tasks && node.spec.availability() == Availability::Active && meets_constraints(spec, node)

@@ -4,28 +4,28 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not accept a grave one.
+/// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not also accept a serious one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
-    /// A whole service.
+    /// A whole service is lost.
     Services,
-    /// A network, secret, config, node or other object.
+    /// A network, secret, config, node or other object is lost.
     Objects,
-    /// A single setting of an object.
+    /// A single setting of an object is lost.
     Settings,
-    /// The overlay networks of a plain container.
+    /// A standalone container loses its overlay networks.
     Containers,
-    /// The newest changes of the swarm, because files are damaged or a change was not confirmed.
+    /// The swarm's latest changes may be lost, because files are damaged or a change is not known to be committed.
     Changes,
-    /// The pace of an unfinished update.
+    /// An unfinished rolling update is applied to all tasks at once.
     Updates,
-    /// The progress of an unfinished job.
+    /// An unfinished job loses its progress.
     Jobs,
-    /// The knowledge of which host has a task's data.
+    /// It is uncertain which host has a task's data.
     Data,
-    /// An allow list, encryption or autolock.
+    /// An allow list, encryption or autolock is lost.
     Protection,
-    /// A feature that only Skep has.
+    /// A feature that only Skep has is lost.
     Features,
 }
 
@@ -85,14 +85,14 @@ pub fn lines(notes: &[Note]) -> Vec<String> {
     notes.iter().map(Note::to_string).collect()
 }
 
-/// Each note is a phrase that begins with its subject, such as `service web: ...`.
+/// The notes of one migration. Each note begins with its subject, such as `service web: ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// Objects and settings that do not come along.
+    /// The objects and settings that are not migrated.
     pub left_behind: Vec<Note>,
-    /// Reasons why the result may not be what ran: damaged files, changes that were not confirmed, unfinished updates.
+    /// The reasons why the result may differ from what ran: damaged files, unconfirmed changes, unfinished updates.
     pub doubts: Vec<Note>,
-    /// What comes along, but behaves in another way.
+    /// The things that are migrated but behave differently.
     pub differences: Vec<String>,
 }
 
@@ -112,7 +112,7 @@ impl Notes {
     }
 
     /// # Errors
-    /// When something is lost or uncertain, and its kind is not among `accepted`.
+    /// Something is lost or uncertain, and its kind is not in `accepted`.
     pub fn check(&self, accepted: &[Loss]) -> Result<(), NotAccepted> {
         let kinds = self.left_behind.iter().chain(&self.doubts).map(|note| note.kind);
         let open: BTreeSet<Loss> = kinds.filter(|kind| !accepted.contains(kind)).collect();

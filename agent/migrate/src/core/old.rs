@@ -1,7 +1,6 @@
 //! Converts the old swarm's objects to Skep's types. Decides what happens to an object with an unknown or unsupported setting.
 //!
-//! The readers in `old/` use the field numbers from swarmkit's api/objects.proto, specs.proto and types.proto. They produce the same
-//! values as Docker's API (moby daemon/cluster/convert), so that the next `docker stack deploy` changes nothing.
+//! The readers in the submodules use the field numbers from swarmkit's api/objects.proto, specs.proto and types.proto. They produce the same values as Docker's API (moby daemon/cluster/convert), so that the next `docker stack deploy` changes nothing.
 
 mod cluster;
 mod container;
@@ -21,22 +20,22 @@ use super::notes::{Loss, Notes};
 use super::store::{Kind, Store, title};
 use super::wire::{self, Message, Remark};
 
-/// All that Skep can use of a Docker swarm. Nothing is allocated or checked yet.
+/// The parts of a Docker swarm that Skep can use. Nothing is allocated or validated yet.
 #[derive(Clone, Default)]
 pub struct OldSwarm {
-    /// Without keys, certificates and tokens, but with the unlock key.
+    /// The cluster object. It has the unlock key, but no other keys, certificates or tokens.
     pub cluster: Cluster,
     /// The id of the manager whose files were read; empty if unknown.
     pub read_from: String,
     /// The time of the newest change in the files.
     pub newest: Timestamp,
     pub nodes: Vec<Node>,
-    /// The specs name the subnets that the old swarm had chosen.
+    /// The networks. Their specs include the subnets that the old swarm allocated.
     pub networks: Vec<Network>,
     pub payloads: Vec<(PayloadKind, Payload)>,
     pub services: Vec<OldService>,
     pub tasks: Vec<OldTask>,
-    /// The titles of all objects by id, also of those that are left behind.
+    /// The titles of all objects by id, including those that are not migrated.
     pub titles: BTreeMap<String, String>,
     pub notes: Notes,
 }
@@ -81,7 +80,7 @@ impl OldSwarm {
     }
 }
 
-/// One object that is being read, and where its remarks go.
+/// Reads one object, and adds its problems to the notes.
 struct Reading<'a> {
     kind: Kind,
     object: &'a [u8],
@@ -89,7 +88,7 @@ struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    /// Reads an object that comes along even without some of its settings.
+    /// Reads an object that is migrated even if some of its settings are lost.
     fn always<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let (value, remarks) = wire::read(self.object, reader);
         for remark in &remarks {
@@ -98,7 +97,7 @@ impl<'a> Reading<'a> {
         value
     }
 
-    /// Reads an object that would not work without a feature that it asks for. An unknown setting does not hold the object back.
+    /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings are only noted.
     fn whole<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, remarks) = wire::read(self.object, reader);
         let is_whole = remarks.iter().all(|remark| matches!(remark, Remark::Unknown(_)));

@@ -1,5 +1,4 @@
-//! Says which hosts pass which published ports on while some hosts are in Docker Swarm and others in Skep. Every host gets the same
-//! table. `agent/src/passing.rs` stores the table and turns it into firewall rules.
+//! Defines which hosts forward which published ports while some hosts are in Docker Swarm and others in Skep. Every host gets the same table. `agent/src/passing.rs` stores the table and turns it into firewall rules.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +12,10 @@ use skep_orchestrator::state::ClusterState;
 
 use super::firewall::rule::addresses;
 
-/// With the value `false`, no port of the service is passed on.
+/// If this service label is `false`, none of the service's ports are forwarded.
 pub const LABEL: &str = "skep.migrate.pass-on";
 
-/// The ports of `service` that can be passed on, with empty `from` and `to`. [`remarks`] names the other ports.
+/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`remarks`] lists the other ports.
 pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
     let allowed = Limits::read(state).of(&service.spec.labels);
     let passed = |port: &PortConfig| {
@@ -33,7 +32,7 @@ pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
     service.ports.iter().filter_map(passed).collect()
 }
 
-/// The error says why the port cannot be passed on.
+/// Returns the port's protocol, or the reason why the port cannot be forwarded.
 fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
     if service
         .spec
@@ -57,8 +56,7 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
-/// Whether `service` is a Traefik with a route that admits the hosts' addresses, but not the addresses of Docker's routing mesh. That
-/// route was closed in Docker Swarm. In Skep, it would be open to every client of a host that passes the port on with its own address.
+/// Whether `service` is a Traefik with a route that allows the hosts' addresses, but not those of Docker's routing mesh. In Docker Swarm, that route was closed to outside clients. In Skep, it would be open to any client whose connection a host forwards with its own source address.
 pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;
@@ -81,7 +79,7 @@ pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     })
 }
 
-/// Lines for the plan: the ports that are not passed on, or only in some networks.
+/// Returns the plan's lines about ports that are not forwarded, or are forwarded only in some networks.
 pub fn remarks(state: &ClusterState) -> Vec<String> {
     let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
     for service in state.services.values() {

@@ -1,7 +1,6 @@
-//! Estimates how long services do not answer during a move. The figures come from the services' settings and from the containers that
-//! run now; `agent/src/cli/migrate/measure.rs` reads those without changing anything.
+//! Estimates the downtime of services during a migration. The figures come from the services' settings and from the running containers. `agent/src/cli/migrate/measure.rs` reads those without changing anything.
 //!
-//! No measurement shows how long a program needs for its own start or for a clean stop. The estimate says so.
+//! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate points this out.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,38 +14,38 @@ use skep_orchestrator::state::{is_job, mode_of, replicas_of};
 const GRACE: Duration = Duration::from_secs(10);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_secs(5);
-/// Assumed for a program that handles its stop signal, and for the start of a container if none could be measured.
+/// The assumed time to stop a container that handles its stop signal, and to start a container if no start could be measured.
 const MOMENT: Duration = Duration::from_secs(1);
-/// Swarm creates the container of a restarted task at once, and starts it after the restart delay of 5 s. Such a time says nothing.
+/// Longer start times are ignored. Swarm creates a restarted task's container at once but starts it only after the restart delay of 5 s, so such times are misleading.
 const LONGEST_START: Duration = Duration::from_millis(4500);
-/// Assumed if systemd does not know how long Docker took to start.
+/// Docker's assumed startup time, used if systemd has no record of it.
 const DOCKER_START: Duration = Duration::from_secs(5);
-/// Assumed for Skep to take the socket, restore the swarm, elect a leader and load its eBPF programs.
+/// The assumed time for Skep to take over the socket, restore the swarm, elect a leader and load its eBPF programs.
 const SKEP_START: Duration = Duration::from_secs(5);
 
-/// A container that runs now.
+/// The measurements of one running container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Container {
-    /// The name of the container's service. `None` for a plain container.
+    /// The name of the container's service. `None` for a standalone container.
     pub service: Option<String>,
     pub name: String,
-    /// The first process has no handler for the stop signal, so Docker kills it after the grace period.
+    /// Whether PID 1 has no handler for the stop signal, so that Docker kills it after the grace period.
     pub ignores_stop_signal: bool,
-    /// Set if the container has its own grace period.
+    /// The container's own stop grace period, if it has one.
     pub grace: Option<Duration>,
-    /// From the container's creation to its start.
+    /// The time from the container's creation to its start.
     pub start: Option<Duration>,
-    /// With the settings of the image.
+    /// The effective health check, including the image's settings.
     pub health: Option<HealthConfig>,
-    /// From the container's start to its first good health check, if Docker still has that check.
+    /// The time from the container's start to its first successful health check, if Docker still has that result.
     pub healthy_after: Option<Duration>,
 }
 
-/// What is known of one host. With the default value, only the settings of the services count.
+/// The measurements of one host. With the default value, the estimate uses only the services' settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Measured {
     pub containers: Vec<Container>,
-    /// Images of services that the host does not have.
+    /// The service images that the host does not have.
     pub missing_images: BTreeSet<String>,
     pub cpus: u32,
     /// Whether the Engine checks health more often during the start period (since Engine 25).
@@ -55,9 +54,9 @@ pub struct Measured {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pause {
-    /// Until the last service answers again.
+    /// The time until the last service responds again.
     pub total: Duration,
-    /// The parts of `total`, and what is not counted, for users.
+    /// User-facing lines that break down `total`, and list what is not counted.
     pub reasons: Vec<String>,
 }
 
@@ -79,7 +78,7 @@ impl Pause {
     }
 }
 
-/// The pause of services that are stopped on one side and then started on the other side.
+/// Estimates the downtime of services that are stopped in one swarm and then started in the other.
 pub fn of_services(specs: &[&ServiceSpec], measured: &Measured) -> Pause {
     let is_own = |container: &&Container| {
         specs
@@ -92,8 +91,7 @@ pub fn of_services(specs: &[&ServiceSpec], measured: &Measured) -> Pause {
     pause
 }
 
-/// The pause of a host that moves in place. Docker waits for all containers, also for plain ones. `docker_start` is how long Docker's
-/// last start took.
+/// Estimates the downtime of a host that is migrated in place. Docker waits for all containers to stop, including standalone ones. `docker_start` is how long Docker's last start took.
 pub fn of_host(specs: &[&ServiceSpec], measured: &Measured, docker_start: Option<Duration>) -> Pause {
     let mut pause = Pause::default();
     stop(&mut pause, specs, measured.containers.iter());
@@ -164,7 +162,7 @@ fn start(pause: &mut Pause, specs: &[&ServiceSpec], measured: &Measured) {
         .push("Not counted: the time that your programs need to finish and to get ready.".to_string());
 }
 
-/// The number of tasks that have to start on one host. Nobody waits for a job.
+/// Returns the number of tasks that must start on one host. Jobs count as zero, because nobody waits for them.
 fn tasks(spec: &ServiceSpec) -> u64 {
     match mode_of(spec) {
         _ if is_job(spec) => 0,
@@ -173,7 +171,7 @@ fn tasks(spec: &ServiceSpec) -> u64 {
     }
 }
 
-/// Returns `None` if the service has no health check. Docker runs the first check one interval after the start.
+/// Estimates the time until the first successful health check, or returns `None` if the service has no health check. Docker runs the first check one interval after the start.
 fn healthy_after(spec: &ServiceSpec, measured: &Measured) -> Option<Duration> {
     let own = || {
         measured

@@ -1,5 +1,4 @@
-//! Writes the output of `skep migrate plan`. It lists what will move or change, which stacks belong together, and where data is
-//! stored.
+//! Formats the output of `skep migrate plan`. It lists what will be migrated or changed, which stacks belong together, and where data is stored.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +12,7 @@ use super::notes::lines;
 use super::old::OldSwarm;
 use super::translate::Translated;
 
-/// What differs after every move.
+/// The differences that apply to every migration.
 const ALWAYS: [&str; 3] = [
     "every task starts in a new container, and tasks and services get new addresses in the same subnets",
     "certificates and join tokens are new",
@@ -96,7 +95,7 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
     lines
 }
 
-/// One line for each service with local volumes, and one for each with folders or disks of the host.
+/// Returns one line for each service with local volumes, and one for each service that uses directories or disks of the host.
 fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
     let mut lines = Vec::new();
     for service in state.services.values() {
@@ -137,7 +136,7 @@ fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
     }
 }
 
-/// Which tasks of the service wait for which host.
+/// Describes which of the service's tasks are pinned to which host.
 fn pins(state: &ClusterState, service: &Service, verb: &str) -> String {
     let imports = service.import.iter().filter(|_| !is_global(&service.spec));
     let mut pins: Vec<&ImportPin> = imports.flat_map(|import| &import.pins).collect();

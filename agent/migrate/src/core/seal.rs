@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use super::wire::Message;
 
 pub const UNLOCK_PREFIX: &str = "SWMKEY-1-";
-/// PEM headers with the keys of the records. While a key is being rotated, either key may have sealed a record.
+/// The PEM headers that hold the record keys. During a key rotation, a record may be encrypted with either key.
 const HEADERS: [&str; 2] = ["raft-dek:", "raft-dek-pending:"];
 /// The values of `MaybeEncryptedRecord.Algorithm`.
 const PLAIN: u64 = 0;
@@ -38,14 +38,14 @@ pub enum KeyError {
     Damaged,
 }
 
-/// The keys of one manager's records.
+/// The keys that decrypt one manager's records.
 pub struct Keys(Vec<Key>);
 
 impl Keys {
     /// `unlock_key` is ignored if the manager is not locked.
     ///
     /// # Errors
-    /// When the file gives no key.
+    /// No key can be read from the file.
     pub fn read(key_file: &[u8], unlock_key: Option<&str>) -> Result<Keys, KeyError> {
         let text = Zeroizing::new(String::from_utf8_lossy(key_file).into_owned());
         let mut failure = KeyError::Damaged;
@@ -65,7 +65,7 @@ impl Keys {
         }
     }
 
-    /// The content of a `MaybeEncryptedRecord`. `None` if the record is damaged, or none of the keys sealed it.
+    /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys fits.
     pub fn open(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
         let (algorithm, sealed, nonce) = (record.number(1), record.bytes(2), record.bytes(3));
@@ -77,7 +77,7 @@ impl Keys {
     }
 }
 
-/// An unlock key as users write it.
+/// Formats an unlock key in the form that users see.
 pub fn unlock_text(key: &[u8]) -> String {
     format!("{UNLOCK_PREFIX}{}", STANDARD_NO_PAD.encode(key))
 }
@@ -113,8 +113,7 @@ fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Zeroizing<Ve
     cipher.decrypt(&nonce.into(), sealed).ok().map(Zeroizing::new)
 }
 
-/// Opens a Fernet token, with which a swarm in FIPS mode seals its records (github.com/fernet/spec). The token is base64 of a version,
-/// a time, an IV, the text in AES-128-CBC, and an HMAC-SHA256 of all these. The key's first half signs, and its second half encrypts.
+/// Decrypts a Fernet token, the record format of a swarm in FIPS mode (github.com/fernet/spec). The token is the base64 of a version, a timestamp, an IV, the AES-128-CBC ciphertext, and an HMAC-SHA256 of all these. The key's first half signs, and its second half encrypts.
 fn open_fernet(key: &Key, token: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     const VERSION: u8 = 0x80;
     let (signing, encrypting) = key.split_at(16);

@@ -1,5 +1,4 @@
-//! Finds out which side serves each service while a swarm moves host by host, and fills in the table by which the other hosts pass
-//! its published ports on (`passing.rs`). Both follow from what the two swarms show, so an interrupted move finds the same answer.
+//! Determines which swarm serves each service during a host-by-host migration, and builds the table by which the other hosts forward its published ports (`passing.rs`). Both are derived from the current state of the two swarms, so a resumed migration gets the same result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,13 +17,13 @@ use super::old::{OldService, OldSwarm, OldTask};
 use super::passing::{ports_of, would_trust_hosts};
 
 type Ids = BTreeSet<String>;
-/// The ids of the nodes on which a service has a running task, by the service's id.
+/// Maps each service id to the ids of the nodes on which the service has a running task.
 pub type Places = BTreeMap<String, Ids>;
 
-/// Docker Swarm or Skep.
+/// One of the two swarms: Docker Swarm or Skep.
 pub struct Side<'a> {
     pub state: &'a ClusterState,
-    /// The nodes that work on this side, and are not about to leave it.
+    /// The nodes that are active in this swarm, and are not about to leave it.
     pub hosts: Ids,
     pub places: Places,
 }
@@ -57,8 +56,7 @@ fn runs(task: &Task) -> bool {
     task.status.state() == TaskState::Running
 }
 
-/// Why the service `id` does not run in Skep yet. `before` says where services ran in Docker Swarm: a service that did not run there
-/// is not expected to run in Skep. Tasks without a node do not count beside a running task, because they may wait for more hosts.
+/// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
 pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<String> {
     let (service, ran_on) = (skep.services.get(id)?, before.get(id)?);
     let spec = &service.spec;
@@ -68,7 +66,7 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<Str
         .values()
         .filter(|task| task.service_id == id && is_wanted(task));
     let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
-    // A restart policy may let a task end for good.
+    // Completed tasks count too, because the restart policy may not replace them.
     let has_started = |task: &&Task| runs(task) || task.status.state() == TaskState::Complete;
     let is_expected = |task: &Task| match is_global(spec) {
         true => ran_on.contains(&task.node_id) && skep.may_run(&task.node_id),
@@ -94,7 +92,7 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<Str
     ))
 }
 
-/// `addresses` are those of all nodes, by id. A port in host mode is passed on only by the hosts that had it `before`.
+/// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded only by the hosts that served it according to `before`.
 pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side, before: &Places) -> Passing {
     let (both, everybody) = (
         on_both_sides(docker.state),
@@ -145,7 +143,7 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
 }
 
 impl Side<'_> {
-    /// The nodes of this side that answer a port of the service.
+    /// Returns the nodes of this swarm that serve a port of the service.
     fn serving(&self, id: &str, port: &PassedPort) -> Ids {
         match self.places.get(id) {
             Some(places) if port.needs_address => places & &self.hosts,
@@ -155,7 +153,7 @@ impl Side<'_> {
     }
 }
 
-/// Services may share a port in host mode. A host that serves the port does not pass it on, and no host passes it on twice.
+/// Resolves conflicts between services that share a host-mode port. A host that serves the port does not forward it, and no host forwards it twice.
 fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
     let mut kept: Vec<PassedPort> = Vec::new();
     for port in ports.iter().filter(|port| !port.to.is_empty()) {
@@ -171,8 +169,7 @@ fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
     kept
 }
 
-/// Why a service does not run in Docker Swarm again after `undo`. Only services count that ran in Skep's `last` state, or earlier in Docker Swarm
-/// (`before`). They are matched by name, because Docker gives new ids to the services that come back.
+/// Returns the reason if a service is not running in Docker Swarm after `undo`. Only services that ran in Skep's `last` state, or earlier in Docker Swarm (`before`), are checked. They are matched by name, because Docker gives restored services new ids.
 pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<String> {
     let skep = &last.state;
     let in_skep = places_in_skep(skep);
@@ -189,7 +186,7 @@ pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<Str
     expected.find_map(|service| not_running_in_docker(docker, service, last.made_at))
 }
 
-/// Errors of tasks that were created before `since` are no reason any more.
+/// Returns the reason if the service is not running in Docker Swarm. Errors of tasks created before `since` are ignored.
 pub(super) fn not_running_in_docker(
     docker: &OldSwarm,
     service: &OldService,

@@ -1,8 +1,6 @@
-//! Orders the move of a swarm of several hosts into steps. Workers go first, and the manager that runs the command goes last.
+//! Splits the migration of a multi-host swarm into ordered steps. Workers go first, and the manager that runs the command goes last.
 //!
-//! A group of services (`groups.rs`) runs on one side, and that side must have the group's data and a host for each of its services
-//! (`needs.rs`). Hosts move together if no side could run some group while only a part of them has moved. The command takes the first
-//! step, reads the old swarm again, and plans again.
+//! A group of services (`groups.rs`) runs in one of the two swarms. That swarm must have the group's data, and a host for each of its services (`needs.rs`). Hosts are migrated together if splitting them would leave a group that neither swarm can run. The command executes the first step, rereads the old swarm, and plans again.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +15,18 @@ type Ids = BTreeSet<String>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The groups start in Skep, and are removed from Docker Swarm when they run there. They do not pause.
+    /// The groups start in Skep, and are removed from Docker Swarm once they run there. They have no downtime.
     Overlap(Vec<Group>),
-    /// The groups stop in Docker Swarm, the hosts (node ids) change sides, and the groups start in Skep. Either list may be empty.
+    /// The groups stop in Docker Swarm, the hosts (node ids) switch to Skep, and the groups start in Skep. Either list may be empty.
     Switch { hosts: Ids, groups: Vec<Group> },
 }
 
-/// How far a move is.
+/// The progress of a migration.
 pub struct Sides<'a> {
-    /// The translation of what the old swarm has now.
+    /// The current state of the old swarm, translated to Skep's types.
     pub state: &'a ClusterState,
     pub tasks: &'a [OldTask],
-    /// All nodes, with the roles and the availability that they have apart from the move.
+    /// All nodes, with their roles and availability as they would be without the migration.
     pub nodes: Vec<Node>,
     /// The nodes that are in Skep.
     pub moved: Ids,
@@ -39,12 +37,12 @@ pub struct Sides<'a> {
 }
 
 impl Sides<'_> {
-    /// All steps that are left. `first` is a node that the user wants to move next.
+    /// Returns all remaining steps. `first` is a node that the user wants to migrate next.
     pub fn steps(&self, mut first: Option<&str>) -> Vec<Step> {
         let (mut steps, mut moved, mut left) = (Vec::new(), self.moved.clone(), self.groups());
         while self.nodes.iter().any(|node| !moved.contains(&node.id)) {
             let after = self.next(&moved, &left, first.take());
-            // Until half of the hosts have moved, Docker Swarm has more room for the tasks.
+            // Until half of the hosts are migrated, Docker Swarm has more capacity for the tasks.
             let is_half = 2 * moved.len() >= self.nodes.len();
             let goes_ahead = |group: &mut Group| {
                 let is_due = is_half || !self.can_stay(group, &after);
@@ -72,7 +70,7 @@ impl Sides<'_> {
         steps
     }
 
-    /// The groups that Docker Swarm cannot run once these hosts have left too.
+    /// Returns the groups that Docker Swarm cannot run once these hosts have left too.
     pub fn leaving_with(&self, hosts: &Ids) -> Vec<Group> {
         let (mut groups, gone) = (self.groups(), hosts | &self.moved);
         groups.retain(|group| !self.can_stay(group, &gone));
@@ -103,7 +101,7 @@ impl Sides<'_> {
         groups
     }
 
-    /// The nodes that are not among `moved`, in the order in which they should go.
+    /// Returns the nodes that are not in `moved`, in migration order.
     fn waiting(&self, moved: &Ids) -> Vec<&Node> {
         let mut nodes: Vec<&Node> = self
             .nodes
@@ -114,7 +112,7 @@ impl Sides<'_> {
         nodes
     }
 
-    /// The nodes that are in Skep after the next change of hosts.
+    /// Returns the nodes that will be in Skep after the next batch of hosts is migrated.
     fn next(&self, moved: &Ids, groups: &[Group], first: Option<&str>) -> Ids {
         let waiting = self.waiting(moved);
         let choices = waiting.iter().map(|node| {
@@ -132,7 +130,7 @@ impl Sides<'_> {
         best.map(|(_, after)| after).unwrap_or_default()
     }
 
-    /// Adds `id` to `moved`, and then nodes until one side or the other can run each group.
+    /// Adds `id` to `moved`, and then adds more nodes until every group can run in one of the two swarms.
     fn with_companions(&self, moved: &Ids, id: &str, groups: &[Group]) -> Ids {
         let (mut after, mut next) = (moved.clone(), Some(id.to_string()));
         while let Some(id) = next {
@@ -158,7 +156,7 @@ impl Sides<'_> {
             && self.services(group).all(keeps_a_host)
     }
 
-    /// A node that Skep needs besides `moved` to run the group.
+    /// Returns a node that Skep needs in addition to `moved` to run the group.
     fn lacks(&self, group: &Group, moved: &Ids) -> Option<String> {
         let (waiting, data) = (self.waiting(moved), self.data_hosts(group));
         let for_service = |service: &Service| {
@@ -174,8 +172,7 @@ impl Sides<'_> {
         lacking.map(|node| node.id.clone())
     }
 
-    /// Whether one of the nodes `moved` can run the service. Until an old manager has moved, one of the workers manages Skep's swarm,
-    /// and does not meet the constraint `node.role==worker`.
+    /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former worker manages Skep's swarm. That node does not meet the constraint `node.role==worker`.
     fn has_host(&self, spec: &ServiceSpec, moved: &Ids) -> bool {
         let nodes = || self.nodes.iter().filter(|node| moved.contains(&node.id));
         let hosts: Vec<&Node> = nodes().filter(|node| can_run_on(spec, node)).collect();

@@ -13,10 +13,10 @@ use super::seal::{KeyError, Keys};
 use super::wal::{self, Log};
 use super::wire::Message;
 
-/// Values of `StoreActionKind`.
+/// The values of `StoreActionKind`.
 const CREATE: u64 = 1;
 const REMOVE: u64 = 3;
-/// Values of `raftpb.ConfChangeType`.
+/// The values of `raftpb.ConfChangeType`.
 const ADD_MEMBER: u64 = 0;
 const REMOVE_MEMBER: u64 = 1;
 
@@ -34,12 +34,12 @@ pub struct Files {
     pub snapshots: Vec<File>,
 }
 
-/// What happens to changes that may never have been committed.
+/// How to treat changes that may never have been committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unconfirmed {
     Leave,
     Take,
-    /// Takes them without a doubt, because the swarm still works and will confirm them.
+    /// Applies them without a warning, because the swarm is still running and will commit them.
     Trust,
 }
 
@@ -65,7 +65,7 @@ pub enum Kind {
     Extension,
 }
 
-/// Each kind with its word, its field in a `StoreSnapshot`, and its field in a `StoreAction`.
+/// Each kind with its display name, its field number in a `StoreSnapshot`, and its field number in a `StoreAction`.
 const KINDS: [(Kind, &str, u64, u64); 10] = [
     (Kind::Cluster, "swarm", 5, 6),
     (Kind::Node, "node", 1, 2),
@@ -89,21 +89,21 @@ impl Kind {
 /// The objects of the old swarm, as protobuf messages.
 #[derive(Default)]
 pub struct Store {
-    /// By kind and id.
+    /// The encoded objects, by kind and id.
     pub objects: BTreeMap<(Kind, String), Zeroizing<Vec<u8>>>,
-    /// The id of the manager whose files were read; empty if the log does not say it.
+    /// The id of the manager whose files were read. Empty if the log does not contain it.
     pub node_id: String,
     pub doubts: Vec<String>,
     /// The Raft ids of the managers.
     members: BTreeSet<u64>,
-    /// Index and term of the last entry that was read.
+    /// The index and term of the last entry that was read.
     index: u64,
     term: u64,
 }
 
 impl Store {
     /// # Errors
-    /// When the keys cannot be had, or so much is damaged that not even the swarm's own record is left.
+    /// The keys cannot be read, or the files are so damaged that even the cluster object is missing.
     pub fn read(
         files: &Files,
         unlock_key: Option<&str>,
@@ -165,7 +165,7 @@ impl Store {
             if *index - 1 != self.index {
                 break;
             }
-            // A manager that was given a snapshot may still have entries of an earlier leader.
+            // A manager that received a snapshot may still have stale entries from an earlier leader.
             if entry.term < self.term {
                 return;
             }
@@ -232,7 +232,7 @@ impl Store {
         Some(())
     }
 
-    /// Whether an action changes settings. Other actions record what the managers saw, which is true even if it was never committed.
+    /// Whether an action changes settings. Other actions only record observed state, which is valid even if it was never committed.
     fn is_by_user(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
         let is_same = |known: &Zeroizing<Vec<u8>>| field(known, 3) == field(object, 3);
         key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))
@@ -274,7 +274,7 @@ fn id(object: &[u8]) -> String {
     String::from_utf8_lossy(field(object, 1)).into_owned()
 }
 
-/// An object's kind and name, such as `service web`. An object without a name is called by its id.
+/// Returns an object's kind and name, such as `service web`. Uses the id if the object has no name.
 pub fn title(kind: Kind, object: &[u8]) -> String {
     let name = match kind {
         Kind::Node => field(field(object, 4), 1),

@@ -1,5 +1,4 @@
-//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is checked and applied like an API request, so all
-//! invariants hold. Refused objects are reported. `translate/services.rs` translates the services.
+//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is validated and applied like an API request, so all invariants hold. Rejected objects are reported. `translate/services.rs` translates the services.
 //!
 //! The result is a backup, which the agent restores. The local host is then the only manager, and waits for the other nodes
 //! (`swarm/src/core/awaited.rs`).
@@ -26,10 +25,10 @@ use super::needs::is_global;
 use super::notes::{Loss, Notes};
 use super::old::OldSwarm;
 
-/// The drivers that Skep knows. Each node makes its own network with any other driver.
+/// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
 
-/// `skep migrate run` drains a single host before it stops Docker. This label of the node has the availability from before that.
+/// `skep migrate run` drains a single host before it stops Docker. This node label records the availability from before the drain.
 pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
 pub struct Translated {
@@ -46,7 +45,7 @@ pub enum TranslateError {
     NoService(String),
 }
 
-/// The old node that has this host name or id. A host that joined several times has several nodes: the one in use is preferred.
+/// Finds the old node with this host name or id. If a host joined several times and has several nodes, the one in use is preferred.
 pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
     let named = old
         .nodes
@@ -59,7 +58,7 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 }
 
 /// # Errors
-/// When Skep refuses the swarm's settings or a node, or `start.allowed` is wrong. Other objects that Skep refuses are left behind.
+/// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected objects are only noted as lost.
 pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
     let old = &*before_drain(old);
     let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
@@ -109,7 +108,7 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
     })
 }
 
-/// The swarm with the availability that its nodes had before the migration drained them.
+/// Returns the swarm with the availability that its nodes had before the migration drained them.
 fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
     let mut swarm = Cow::Borrowed(old);
     for (index, node) in old.nodes.iter().enumerate() {
@@ -124,7 +123,7 @@ fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
 }
 
 impl Builder<'_> {
-    /// Applies a change without which there can be no swarm. `id` is that of the object.
+    /// Applies a change whose rejection fails the whole translation. `id` identifies the object for the error message.
     fn require(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
         let what = self.title(id);
         self.apply(change)
@@ -177,7 +176,7 @@ impl Builder<'_> {
             .iter()
             .filter(|network| builtin(network).is_none())
             .collect();
-        // Docker accepts two networks with one subnet, and Skep refuses the second. So the networks in use go first.
+        // Docker accepts two networks with the same subnet, but Skep rejects the second. So the networks in use are created first.
         networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
         for network in networks {
             let (id, spec) = (network.id.clone(), network.spec.clone());
@@ -230,7 +229,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Gives the nodes their availability back. All but this host are down until their hosts join.
+    /// Restores each node's availability. All nodes except this host are marked down until their hosts join.
     fn await_nodes(&mut self) -> Result<(), TranslateError> {
         for old in &self.old.nodes {
             let Some(node) = self.state.nodes.get(&old.id) else {
@@ -258,7 +257,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// A host that has joined again leaves a dead node of the same name behind. That node stays only if a task has data on it.
+    /// Removes the dead nodes that rejoined hosts have left behind under the same name. Such a node is kept only if a task has data on it.
     fn remove_superseded_nodes(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         for node in old.nodes.iter().filter(|node| node.state() == NodeState::Down) {
@@ -282,7 +281,7 @@ impl Builder<'_> {
     }
 }
 
-/// Whether this is the ingress network, how many tasks have run on the network, and how many services name it.
+/// Returns a sort key: whether this is the ingress network, how many tasks have run on it, and how many services use it.
 fn usage(old: &OldSwarm, network: &Network) -> (bool, usize, usize) {
     let tasks = old
         .tasks

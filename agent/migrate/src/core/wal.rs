@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::wire::Message;
 
-/// Types of records.
+/// The record types.
 const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
 const STATE: u64 = 3;
@@ -21,16 +21,16 @@ pub struct Entry<'a> {
     pub sealed: &'a [u8],
 }
 
-/// What the log files of one manager contain.
+/// The contents of one manager's log files.
 #[derive(Default)]
 pub struct Log<'a> {
     /// The id of the node that wrote the files.
     pub node_id: String,
-    /// By index.
+    /// The entries, by Raft index.
     pub entries: BTreeMap<u64, Entry<'a>>,
     /// The highest index that the manager knew to be committed when it last wrote to its disk.
     pub commit: u64,
-    /// The damage that was found, in words.
+    /// Descriptions of the damage that was found.
     pub damage: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ impl<'a> Log<'a> {
         }
     }
 
-    /// `None` if the record is damaged.
+    /// Adds one record. Returns `None` if it is damaged.
     fn add(&mut self, record: &'a [u8], crc: &mut u32) -> Option<()> {
         let mut record = Message::parse(record)?;
         let (kind, stored_crc, data) = (record.number(1), record.small(2), record.bytes(3));
@@ -92,7 +92,7 @@ impl<'a> Log<'a> {
     }
 }
 
-/// The first record in `bytes`, and the number of bytes that it takes with its length and padding.
+/// Returns the first record in `bytes`, and its total size including the length prefix and padding.
 fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (head, rest) = bytes.split_first_chunk::<8>()?;
     let length = usize::try_from(u64::from_le_bytes(*head) & (u64::MAX >> 8)).ok()?;
@@ -108,7 +108,7 @@ pub struct Snapshot<'a> {
     pub sealed: &'a [u8],
 }
 
-/// `None` if the file is damaged.
+/// Parses a snapshot file. Returns `None` if it is damaged.
 pub fn snapshot(file: &[u8]) -> Option<Snapshot<'_>> {
     let mut file = Message::parse(file)?;
     let (crc, data) = (file.small(1), file.bytes(2));

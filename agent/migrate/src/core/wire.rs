@@ -5,14 +5,14 @@
 use prost::encoding::decode_varint;
 use skep_model::{Labels, Nanos};
 
-/// What a reader noticed in a message.
+/// A problem that a reader found in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
     /// The path of a field that is set, and that the reader does not know.
     Unknown(String),
     /// The path of a field that is invalid, or has a value that the reader does not know.
     Unreadable(String),
-    /// A feature that Skep does not have, in words.
+    /// The name of a feature that Skep does not support.
     Unsupported(&'static str),
 }
 
@@ -45,7 +45,7 @@ pub fn read<'a, T>(bytes: &'a [u8], reader: impl FnOnce(&mut Message<'a>) -> T) 
 }
 
 impl<'a> Message<'a> {
-    /// `None` if the bytes are no protobuf message.
+    /// Returns `None` if the bytes are not a valid protobuf message.
     pub fn parse(mut bytes: &'a [u8]) -> Option<Message<'a>> {
         let mut message = Message::default();
         while !bytes.is_empty() {
@@ -74,22 +74,22 @@ impl<'a> Message<'a> {
         !self.fields.is_empty()
     }
 
-    /// Marks fields as read whose content is not needed.
+    /// Marks these fields as read, without using their content.
     pub fn skip(&mut self, tags: &[u64]) {
         self.fields.retain(|(tag, _)| !tags.contains(tag));
     }
 
-    /// Marks all other fields as read. Only for what the old swarm observed, never for settings.
+    /// Marks all remaining fields as read. Use this only for observed state, never for settings.
     pub fn skip_rest(&mut self) {
         self.fields.clear();
     }
 
-    /// Notes that the message asks for a feature that Skep does not have.
+    /// Records that the message uses a feature that Skep does not support.
     pub fn refuse(&mut self, feature: &'static str) {
         self.remarks.push(Remark::Unsupported(feature));
     }
 
-    /// Refuses the feature if the field is present.
+    /// Records the feature as unsupported if the field is present.
     pub fn refuse_field(&mut self, tag: u64, feature: &'static str) {
         if !self.take(tag).is_empty() {
             self.refuse(feature);
@@ -116,12 +116,11 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// An `int64` or an `int32`.
+    /// Reads an `int64` or an `int32`.
     pub fn signed(&mut self, tag: u64) -> i64 {
         self.number(tag).cast_signed()
     }
 
-    /// A `uint32`.
     pub fn small(&mut self, tag: u64) -> u32 {
         u32::try_from(self.number(tag)).unwrap_or_else(|_| {
             self.unreadable(tag);
@@ -133,7 +132,7 @@ impl<'a> Message<'a> {
         self.number(tag) != 0
     }
 
-    /// An enumeration. `values` has Skep's value for each of swarmkit's numbers, from 0 on.
+    /// Reads an enum. `values` lists Skep's value for each of swarmkit's numbers, starting at 0.
     pub fn choice<T: Copy + Into<i32>>(&mut self, tag: u64, values: &[T]) -> i32 {
         let value = usize::try_from(self.number(tag))
             .ok()
@@ -144,7 +143,7 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// Every value of a repeated field of bytes or messages.
+    /// Reads all values of a repeated field of bytes or messages.
     pub fn all_bytes(&mut self, tag: u64) -> Vec<&'a [u8]> {
         let mut all = Vec::new();
         for value in self.take(tag) {
@@ -173,7 +172,7 @@ impl<'a> Message<'a> {
         self.texts(tag).pop().unwrap_or_default()
     }
 
-    /// A repeated message. `name` becomes part of the paths in remarks.
+    /// Reads a repeated message. `name` becomes part of the field paths in issues.
     pub fn list<T>(&mut self, tag: u64, name: &str, mut reader: impl FnMut(&mut Message<'a>) -> T) -> Vec<T> {
         let all = self.all_bytes(tag).into_iter();
         all.map(|bytes| self.inner(bytes, name, &mut reader)).collect()
@@ -189,7 +188,7 @@ impl<'a> Message<'a> {
         Some(self.inner(bytes, name, reader))
     }
 
-    /// A message that reads as empty if it is absent.
+    /// Reads a nested message. An absent message reads as empty.
     pub fn message<T>(&mut self, tag: u64, name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let bytes = self.bytes(tag);
         self.inner(bytes, name, reader)
@@ -206,13 +205,13 @@ impl<'a> Message<'a> {
         value
     }
 
-    /// A `map<string, string>`.
+    /// Reads a `map<string, string>`.
     pub fn labels(&mut self, tag: u64) -> Labels {
         let pairs = self.list(tag, "a map", |pair| (pair.text(1), pair.text(2)));
         pairs.into_iter().collect()
     }
 
-    /// A `google.protobuf.Duration` or `Timestamp`.
+    /// Reads a `google.protobuf.Duration` or `Timestamp`.
     pub fn nanos(&mut self, tag: u64) -> Option<Nanos> {
         self.optional(tag, "a time", |time| {
             let whole = time.signed(1).saturating_mul(1_000_000_000);
@@ -220,7 +219,7 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// A message with one number in field 1: `Int64Value`, `BoolValue` or swarmkit's `Version`.
+    /// Reads a message that wraps one number in field 1: `Int64Value`, `BoolValue` or swarmkit's `Version`.
     pub fn wrapped(&mut self, tag: u64) -> Option<u64> {
         self.optional(tag, "a number", |wrapper| wrapper.number(1))
     }

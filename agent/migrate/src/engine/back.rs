@@ -17,9 +17,9 @@ use super::engine_api::{Api, Refusal};
 use crate::core::back::{Difference, Step, network_body};
 
 const LOOK: Duration = Duration::from_millis(100);
-/// How often an object is read again if Docker has changed the object just before the update.
+/// An update is retried if Docker changed the object just before it.
 const TRIES: u32 = 10;
-/// How often the steps that are left are taken.
+/// Max attempts at the remaining steps.
 const ROUNDS: u32 = 3;
 /// How long Docker may refuse a network because the containers of its predecessor are still being removed.
 const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// Returns the state of this manager's swarm, with all secrets. Changes nothing, and writes nothing to disk.
 ///
 /// # Errors
-/// When this host is no manager of Skep, or the swarm has no leader.
+/// This host is not a Skep manager, or the swarm has no leader.
 pub async fn skep_state() -> anyhow::Result<Backup> {
     let key = BackupKey::new(rand::random());
     let sealed = post_slowly(
@@ -42,11 +42,10 @@ pub async fn skep_state() -> anyhow::Result<Backup> {
     Ok(Backup::open(&sealed, &key, level::NEWEST)?)
 }
 
-/// Carries out the steps that `compare` returns on the Docker manager at `socket`. A busy swarm refuses requests with a time-out, and
-/// may have carried them out all the same. So after a failure, this compares again and takes the steps that are left.
+/// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a request with a timeout but still execute it. So after a failure, this compares again and applies the remaining steps.
 ///
 /// # Errors
-/// When the Engine still does not answer, or still refuses steps.
+/// The Engine still does not respond, or still rejects steps.
 pub async fn write_patiently(
     socket: &Path,
     mut compare: impl FnMut() -> anyhow::Result<Difference>,
@@ -61,7 +60,7 @@ pub async fn write_patiently(
     write(socket, &compare()?).await
 }
 
-/// Carries out the steps once. If Docker refuses a step, the other steps go on.
+/// Applies the steps once. If Docker rejects a step, the others are still applied.
 async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for step in &difference.steps {
@@ -86,8 +85,7 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     forget_stops(Api(socket), difference).await
 }
 
-/// Updates each service that was stopped once more, without a change. Otherwise `docker service rollback` would stop the service again.
-/// Leaves out a service with pending tasks, because Docker would never schedule those tasks after an update.
+/// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks after an update.
 async fn forget_stops(api: Api<'_>, difference: &Difference) -> anyhow::Result<()> {
     let end = Instant::now() + SCHEDULING;
     for step in &difference.steps {
@@ -191,7 +189,7 @@ async fn update_service(api: Api<'_>, spec: &ServiceSpec, force: u64) -> anyhow:
     update(api, &path, spec.task.container.registry_auth.as_deref(), change).await
 }
 
-/// Keeps the settings of certificate authorities, which Skep does not have.
+/// Replaces the swarm's spec, but keeps its certificate authority settings, which Skep does not have.
 fn set_settings(own: &mut Value, spec: &ClusterSpec) {
     let authority = own["CAConfig"].take();
     *own = json!(spec);
@@ -268,7 +266,7 @@ async fn path_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<String>
     ))
 }
 
-/// Looks for the exact name. In a path, Docker would take a name such as `db` as the beginning of another object's id.
+/// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's id.
 async fn id_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),

@@ -35,7 +35,7 @@ pub async fn docker(old: &OldSwarm) -> anyhow::Result<()> {
     wait_until_stopped(old.services.iter().map(|service| &service.spec)).await
 }
 
-/// Gives the node of a Docker swarm the availability that it had before [`docker`].
+/// Restores the availability that the node had in Docker Swarm before [`docker`].
 pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
     update_docker_node(old, |spec| {
         let labels = spec["Labels"].as_object_mut();
@@ -46,7 +46,7 @@ pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
     .await
 }
 
-/// With autolock, Docker is locked after each start.
+/// Unlocks Docker if needed. With autolock, it is locked after each start.
 pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
     let socket = of_engine(None);
     if Api(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {

@@ -1,5 +1,4 @@
-//! Sends JSON requests to a Docker Engine. The requests name no API version, so that the Engine reads all settings that it knows.
-//! Typed clients would drop the settings that they do not know.
+//! Sends JSON requests to a Docker Engine. The requests specify no API version, so that the Engine accepts all fields that it knows. A typed client would drop unknown fields.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The Engine's socket.
+/// A client for the Engine at this socket.
 #[derive(Clone, Copy)]
 pub struct Api<'a>(pub &'a Path);
 
@@ -46,7 +45,7 @@ impl Api<'_> {
             .map(drop)
     }
 
-    /// An object that is gone already is no error.
+    /// Deleting a missing object is not an error.
     pub async fn delete(self, path: &str) -> anyhow::Result<()> {
         self.call(Method::DELETE, path, None, None)
             .await?
@@ -86,7 +85,7 @@ impl Api<'_> {
     }
 }
 
-/// The Engine has answered with an error.
+/// An error response from the Engine.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(String);

@@ -1,5 +1,4 @@
-//! Copies a manager's folder `swarm`, so that `skep migrate rescue` can make a swarm from the copy. A copy has all secrets, and keeps the
-//! permissions of the original.
+//! Copies a manager's `swarm` directory, so that `skep migrate rescue` can create a swarm from the copy. The copy contains all secrets, and keeps the original's permissions.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +7,12 @@ use skep_common::disk;
 use skep_host::say;
 use tokio::process::Command;
 
-/// Where `skep migrate run` puts its copy of `folder`.
+/// The path of the copy that `skep migrate run` makes.
 pub fn backup_of(folder: &Path) -> PathBuf {
     folder.with_file_name("swarm.backup")
 }
 
-/// Replaces `to` with a copy of `folder`. The copy is on the disk when this returns. Does nothing on a worker.
+/// Durably replaces `to` with a copy of Docker's `swarm` directory. Does nothing on a worker.
 pub async fn save(folder: &Path, to: &Path) -> anyhow::Result<()> {
     if !folder.join("raft/wal-v3-encrypted").exists() {
         return Ok(());

@@ -34,8 +34,7 @@ pub fn images_of(state: &ClusterState) -> BTreeSet<String> {
     images.filter(|image| !image.starts_with("skep-own:")).collect()
 }
 
-/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns what the host has. Can be
-/// repeated, also after an error.
+/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns the host's inventory. Idempotent, even after an error.
 pub async fn place(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
     let inventory = inventory::read().await?;
     let existing = holds(&inventory::containers().await?)?;
@@ -74,7 +73,7 @@ async fn place_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the holds. What has lost its container in the migration gets a stopped container, and is listed.
+/// Removes the holds. Volumes and images that lost their container in the migration get a stopped container, and are listed.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = holds(&containers)?;
@@ -137,7 +136,7 @@ async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>
     let (socket, mut ids) = (of_engine(None), BTreeSet::new());
     for image in images {
         match Api(&socket).find(&format!("/images/{image}/json")).await {
-            // The name is no valid reference.
+            // The name is not a valid image reference.
             Err(error) if error.is::<Refusal>() => {}
             found => ids.extend(found?.map(|image| text(&image["Id"]))),
         }
@@ -159,7 +158,7 @@ async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
     created.with_context(|| format!("create the container {name}"))
 }
 
-/// A container that uses what is held. It has no program.
+/// The body of a container that uses the held volumes or image. It has no runnable program.
 fn container(hold: &Hold) -> Value {
     let mount = |volume: &String| {
         let target = format!("/volumes/{volume}");
@@ -207,7 +206,7 @@ fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     Ok(body)
 }
 
-/// The dynamic loader and the folder of the C library, from a process's file `maps`.
+/// Finds the dynamic loader and the C library's directory in the contents of `/proc/PID/maps`.
 fn c_library(maps: &str) -> Option<(PathBuf, PathBuf)> {
     let find = |prefixes: &[&str]| {
         let mut paths = maps.lines().filter_map(|line| line.split_whitespace().nth(5));

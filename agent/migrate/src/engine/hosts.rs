@@ -1,12 +1,12 @@
-//! `skep migrate run` for a swarm of several hosts: moves them one after the other, from one old manager, which goes last.
+//! `skep migrate run` for a swarm of several hosts. Migrates them one after the other, coordinated by one old manager, which goes last.
 //!
 //! In reading order:
-//! - `crate::core::steps` orders the move, and `hosts/tell.rs` describes it (`plan`, `status`, the summary).
-//! - `hosts/record.rs` has what the command remembers between two runs.
-//! - `hosts/link.rs` reaches a host through SSH, and `hosts/serve.rs` carries out `hosts/orders.rs` there.
-//! - `hosts/mover.rs` looks at both swarms, and keeps the hosts passing ports on.
+//! - `skep_migrate::core::steps` orders the steps, and `hosts/tell.rs` describes them (`plan`, `status`, the summary).
+//! - `hosts/record.rs` persists the progress between two runs.
+//! - `hosts/link.rs` connects to a host through SSH, and `hosts/serve.rs` handles the requests of `hosts/orders.rs` there.
+//! - `hosts/mover.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
 //! - `hosts/baseline.rs` records the running tasks before each step, and compares them at the end.
-//! - `hosts/step.rs` takes a step, and `hosts/undo.rs` goes back. Both change roles in the old swarm through `hosts/roles.rs`.
+//! - `hosts/step.rs` executes a step, and `hosts/undo.rs` rolls back. Both change roles in the old swarm through `hosts/roles.rs`.
 
 mod baseline;
 mod link;
@@ -50,7 +50,7 @@ use super::reading::{Consent, Reader, Source, is_in_docker_swarm};
 use super::retry::retry;
 use super::{inventory, verify};
 
-/// Keeps two commands from steering one move.
+/// Prevents two commands from coordinating the same migration.
 const LOCK: &str = "/run/skep-migrate.lock";
 const AGAIN: &str = "the move has stopped. `skep migrate run` goes on, and `skep migrate undo` goes back";
 
@@ -62,13 +62,13 @@ pub struct Reach {
     ssh: Option<String>,
 }
 
-/// Whether this host has begun a move of several hosts, or is a manager of a Docker swarm that needs one.
+/// Whether this host has begun a multi-host migration, or is a manager of a Docker swarm that needs one.
 pub fn are_several(folder: &Path, reader: &mut Reader) -> anyhow::Result<bool> {
     let is_in_docker = is_in_docker_swarm(folder);
     Ok(Record::path(folder).exists() || (is_in_docker && reader.read_quietly(folder)?.nodes.len() > 1))
 }
 
-/// Connects to all hosts. Continues the move that this host has begun, or else prepares a new one. Changes nothing.
+/// Connects to all hosts. Resumes the migration that this host has begun, or else prepares a new one. Changes nothing.
 async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Result<Mover> {
     if let Some(mut record) = Record::load(&folder)? {
         record.ssh = reach.ssh.unwrap_or(record.ssh);
@@ -76,7 +76,7 @@ async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Resu
         return Mover::connect(folder, record, reader).await;
     }
     let old = reader.read(&folder)?;
-    // This finds mistakes in the options, which later readings overlook.
+    // Translate once to detect invalid options, which later reads ignore.
     reader.translate(&old, None)?;
     let record = Record {
         hosts: hosts_of(&old).await?,
@@ -158,7 +158,7 @@ fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// `skep migrate plan`. If a host is not ready for the move, the plan is shown all the same, and the command fails.
+/// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command fails.
 pub async fn plan(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Result<()> {
     match open(folder.clone(), reader.clone(), reach).await {
         Ok(mut mover) => {
@@ -200,7 +200,7 @@ pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Re
         Phase::Undoing { .. } => return Ok(()),
         _ => {}
     }
-    // A command that is at work keeps the table of passed ports up to date itself.
+    // If another command is running, it keeps the port forwarding table up to date itself.
     let lock = lock();
     let mut mover = open(folder, reader, reach).await?;
     let renews = lock.is_ok() && mover.record.phase == Phase::BetweenSteps;
@@ -219,7 +219,7 @@ pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Re
     refuse_wrong_side(&world)
 }
 
-/// Moves all hosts, or stops when the host `until` has moved.
+/// Migrates all hosts, or stops after the host `until`.
 pub async fn run(
     folder: PathBuf,
     reader: Reader,
@@ -285,7 +285,7 @@ pub async fn run(
     }
 }
 
-/// The plan does not know where a service that is left behind has its data. A drain could start that service on an empty volume.
+/// The plan does not know where an unmigrated service has its data. A drain could start that service on an empty volume.
 fn refuse_left_behind(world: &World, hosts: &Ids) -> anyhow::Result<()> {
     let old = &world.old;
     let is_safe = |id: &String| {
@@ -311,7 +311,7 @@ fn refuse_left_behind(world: &World, hosts: &Ids) -> anyhow::Result<()> {
 }
 
 async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -> anyhow::Result<()> {
-    // A service that does not start stops the move once. The user decides whether to go on without it.
+    // A service that does not start stops the migration once. The user decides whether to continue without it.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = mover.record.phase.clone() {
@@ -331,7 +331,7 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
         refuse_wrong_side(&world)?;
         refuse_other_nodes(&mover.record, &world.old)?;
         mover.hold_and_record(&world).await?;
-        // An update that somebody has just begun is uncertain only until it ends.
+        // Retry, because a service update that has just begun makes the check fail only until it ends.
         let world = retry(PATIENCE, async || {
             let world = mover.look().await?;
             mover.reader.check(&world.docker, consent).map(|()| world)
@@ -356,7 +356,7 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
     }
 }
 
-/// Why the last step is not over: a service that has moved does not run, or Docker Swarm is still replacing tasks of a drained host.
+/// Why the last step is not finished: a migrated service does not run, or Docker Swarm is still replacing tasks of a drained host.
 fn unsettled(world: &World, record: &Record) -> Option<String> {
     let docker = &world.docker.backup.state.services;
     let moved = world.skep.services.keys().filter(|id| !docker.contains_key(*id));
@@ -384,7 +384,7 @@ fn refuse_other_nodes(record: &Record, old: &OldSwarm) -> anyhow::Result<()> {
     }
 }
 
-/// Waits for the tasks, ends the passing of ports, and shows the result.
+/// Waits for the tasks, ends the port forwarding, and shows the result.
 async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
     say!("\nWaiting for the last tasks.");
     let missing = |world: &World, record: &Record| {

@@ -1,7 +1,6 @@
 //! `skep migrate run` converts a single-host swarm to Skep in place, and `undo.rs` converts it back.
 //!
-//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the folder `swarm` is renamed. That rename alone decides whether
-//! Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
+//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the `swarm` directory is renamed. That rename alone decides whether Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,10 +34,10 @@ pub const HALF_MOVED: &str = "This host is between Docker Swarm and Skep, and it
                               `skep migrate run` goes on, and `skep migrate undo` goes back";
 pub const HALF_BACK: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
                              --discard-changes, it gives up the changes that Docker has not taken yet";
-/// How long the agent may take to answer after its start.
+/// How long the agent may take to respond after its start.
 const AGENT_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Where the old swarm's folder is after the move.
+/// The path of the old `swarm` directory after the migration.
 pub fn saved(folder: &Path) -> PathBuf {
     folder.with_file_name("swarm.before-skep")
 }
@@ -90,7 +89,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     let mut question = "The services start in Skep. Go on?".to_string();
     let mut estimate = None;
     if is_in_docker {
-        // An earlier try may have stopped Docker.
+        // An earlier attempt may have stopped Docker.
         start_docker().await?;
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
         let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
@@ -139,7 +138,7 @@ async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow
     baseline.delete()
 }
 
-/// Stops the tasks and Docker, and takes the swarm away from Docker. Returns the swarm as it was last.
+/// Stops the tasks and Docker, and renames Docker's `swarm` directory. Returns the swarm's final state.
 async fn leave_docker(
     reader: &mut Reader,
     old: &OldSwarm,
@@ -191,7 +190,7 @@ fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
     }
 }
 
-/// Takes the old manager's address, unless the user has named another. Finds a wrong address before Docker is stopped.
+/// Uses the old manager's address, unless the user has specified another. Detects a wrong address before Docker is stopped.
 fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<()> {
     if !addresses.advertise.is_empty() {
         return Ok(());
@@ -208,7 +207,7 @@ fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<(
     Ok(())
 }
 
-/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then takes the folder away from Docker.
+/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then renames its directory, so that Docker no longer finds it.
 fn set_aside(reader: &mut Reader, folder: &Path, consent: &Consent) -> anyhow::Result<Translated> {
     let old = reader.read(folder)?;
     let translated = reader.translate(&old, Some(only_node(&old)?))?;
@@ -230,7 +229,7 @@ pub async fn agent_info() -> anyhow::Result<Value> {
     }
 }
 
-/// The file that lists the containers which ran before Docker was stopped and belong to no service, and the names in that file.
+/// Returns the path and the contents of the file that lists the standalone containers that ran before Docker was stopped.
 async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     let path = docker_folder().await.with_file_name("swarm.plain-containers");
     let names = or_empty(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
@@ -241,9 +240,9 @@ async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     Ok((path, names))
 }
 
-/// Notes the plain containers on disk, so that [`start_plain_containers`] finds them after a crash, too.
+/// Stops Docker. First records the running standalone containers on disk, so that [`start_plain_containers`] finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
-    // An earlier try may have stopped Docker.
+    // An earlier attempt may have stopped Docker.
     start_docker().await?;
     remember_data_root().await?;
     let (path, mut names) = plain_containers().await?;
@@ -261,13 +260,12 @@ pub async fn stop_docker() -> anyhow::Result<()> {
 }
 
 pub async fn start_docker() -> anyhow::Result<()> {
-    // A few restarts within a minute count as a failure.
+    // systemd treats a few restarts within a minute as a failure.
     systemctl(&["reset-failed", "docker.service", "docker.socket"]).await?;
     systemctl(&["start", "docker.socket", "docker.service"]).await
 }
 
-/// Starts Docker, and the containers that [`stop_docker`] has noted. Docker itself starts only containers with a restart policy. A
-/// container that does not start is named, and the move goes on.
+/// Starts Docker, and the containers that [`stop_docker`] has recorded. Docker itself starts only containers with a restart policy. A container that fails to start is reported, and the migration continues.
 pub async fn start_plain_containers() -> anyhow::Result<()> {
     start_docker().await?;
     let (engine, (path, names)) = (Engine::new(of_engine(None)), plain_containers().await?);
@@ -279,7 +277,7 @@ pub async fn start_plain_containers() -> anyhow::Result<()> {
     disk::remove(&path).with_context(|| format!("remove {}", path.display()))
 }
 
-/// The rename is on the disk when this returns.
+/// Renames durably.
 pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     let renamed = disk::rename(from, to);
     renamed.with_context(|| format!("rename {} to {}", from.display(), to.display()))

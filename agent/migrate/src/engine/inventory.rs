@@ -39,7 +39,7 @@ fn is_pulled(image: &Value) -> bool {
         .any(|digest| !text(digest).ends_with(&id))
 }
 
-/// `hosts` are names with their inventories.
+/// `hosts` are pairs of host name and inventory.
 pub fn show_anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) {
     if let Some(text) = anonymous_volumes(hosts) {
         say!("{text}\n");
@@ -51,7 +51,7 @@ pub async fn containers() -> anyhow::Result<Vec<Value>> {
     Ok(list(&Api(&of_engine(None)).get("/containers/json?all=true").await?).to_vec())
 }
 
-/// `None` if the container belongs to no service, or to one of Skep's own services, whose images and files the agent makes itself.
+/// `None` if the container belongs to no service, or to one of Skep's own services, whose images and files the agent creates itself.
 pub fn task(container: &Value) -> Option<TaskContainer> {
     if text(&container["Image"]).starts_with("skep-own:") {
         return None;

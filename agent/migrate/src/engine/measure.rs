@@ -1,5 +1,4 @@
-//! Measures what decides the pause of a move: which containers ignore their stop signal, how long they took to start and to become
-//! healthy, which images are missing, and how long Docker took to start. Changes nothing. `migrate/src/core/pause.rs` adds it up.
+//! Measures the factors that determine a migration's downtime: which containers ignore their stop signal, how long they took to start and to become healthy, which images are missing, and how long Docker took to start. Changes nothing. `migrate/src/core/pause.rs` computes the estimate.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +20,7 @@ use crate::core::pause::{self, Container, Measured, Pause};
 /// Docker keeps this many results of a health check.
 const HEALTH_LOG: usize = 5;
 
-/// The pause of this host if it moves in place with these services.
+/// Estimates this host's downtime for an in-place migration of these services.
 ///
 /// # Errors
 /// When the Docker Engine does not answer.
@@ -31,7 +30,7 @@ pub async fn in_place(state: &ClusterState) -> anyhow::Result<Pause> {
     Ok(pause::of_host(&specs, &measured, docker_start().await))
 }
 
-/// Looks at the running containers of this host, and for the images of `specs`. `socket` is that of the Docker Engine.
+/// Inspects the running containers of this host, and checks which images of `specs` are missing. `socket` is the Docker Engine's.
 ///
 /// # Errors
 /// When the Docker Engine does not answer.
@@ -58,7 +57,7 @@ pub async fn containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result
     }
     let images: BTreeSet<&String> = specs.iter().map(|spec| &spec.task.container.image).collect();
     for image in images {
-        // The Engine refuses a name that is no valid reference. Such an image is missing, too.
+        // The Engine rejects an invalid image reference. Such an image counts as missing too.
         if !matches!(api.find(&format!("/images/{image}/json")).await, Ok(Some(_))) {
             measured.missing_images.insert(image.clone());
         }
@@ -74,7 +73,7 @@ fn container(inspected: &Value) -> Container {
     let checks = list(&state["Health"]["Log"]);
     let first_good = checks.iter().find(|check| check["ExitCode"] == 0);
     let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG);
-    // An init such as tini waits for signals without a handler, and passes them on.
+    // An init such as tini waits for signals without a handler, and forwards them.
     let has_init = inspected["HostConfig"]["Init"] == true || of_process("wchan").contains("sigtimedwait");
     let signal = config["StopSignal"].as_str().unwrap_or("SIGTERM");
     Container {

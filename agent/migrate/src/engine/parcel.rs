@@ -1,6 +1,4 @@
-//! Keeps a swarm's state on disk while `skep migrate` is at work, because services have left one side before the other side has their
-//! state. The state is sealed like a backup, and lies in Docker's data root. Its key lies in `/etc/skep`, so that a copy of either
-//! folder shows no secret.
+//! Stores a swarm's state on disk during `skep migrate`, because services leave one swarm before the other has their state. The state is encrypted like a backup, and stored in Docker's data root. Its key is in `/etc/skep`, so that a copy of either directory reveals no secret.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +15,7 @@ pub struct Parcel {
 }
 
 impl Parcel {
-    /// `folder` is Docker's folder `swarm`.
+    /// The file lies next to Docker's `swarm` directory.
     pub fn beside(folder: &Path) -> Parcel {
         Parcel {
             file: folder.with_file_name("swarm.from-skep"),
@@ -29,7 +27,7 @@ impl Parcel {
         disk::exists(&self.file)
     }
 
-    /// The state is on the disk when this returns. After a power cut, the parcel has the old or the new state.
+    /// Stores the state durably and atomically: after a power cut, the file has the old or the new state.
     pub fn store(&self, backup: &Backup) -> anyhow::Result<()> {
         let key = match self.read_key()? {
             Some(key) => key,
@@ -57,7 +55,7 @@ impl Parcel {
         ))
     }
 
-    /// The key goes last, because a state without its key could not be used to go on.
+    /// The key is deleted last, because an interrupted command could not resume from a state without its key.
     pub fn delete(&self) -> anyhow::Result<()> {
         for path in [
             &disk::draft_of(&self.file),

@@ -18,7 +18,7 @@ pub async fn get(path: &str) -> anyhow::Result<Value> {
     skep_client::get(path).await
 }
 
-/// How much a swarm has.
+/// The object counts of a swarm.
 #[derive(serde::Serialize, serde::Deserialize)]
 pub struct Counts {
     services: usize,
@@ -28,7 +28,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Objects that are left behind count, too.
+    /// Also counts the objects that are not migrated.
     pub fn of(old: &OldSwarm) -> Counts {
         let count = |kind: &str| {
             old.titles

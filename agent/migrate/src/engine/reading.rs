@@ -30,7 +30,7 @@ use crate::core::store::{Store, StoreError, Unconfirmed};
 use crate::core::translate::{Start, Translated, translate};
 use crate::io::folder;
 
-/// Docker's data root when `skep migrate` last stopped it. After a reboot, Docker runs again.
+/// Holds Docker's data root from when `skep migrate` last stopped Docker. It need not survive a reboot, after which Docker runs again.
 const DATA_ROOT: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub struct Source {
     /// Read the unlock key of a swarm with autolock from this file, instead of from standard input
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Also take the last changes that a majority of the old managers may not have confirmed
+    /// Also include the last changes, which a majority of the old managers may not have confirmed
     #[arg(long)]
     with_unconfirmed: bool,
     /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks separated by commas. Can be repeated
@@ -47,7 +47,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Reads a swarm with its very last change, as the manager itself does when it goes on.
+    /// Options that include the swarm's very last change, as the manager itself does when it resumes.
     pub fn newest(key_file: Option<PathBuf>) -> Source {
         Source {
             key_file,
@@ -62,12 +62,12 @@ pub struct Consent {
     /// Do not ask
     #[arg(short, long)]
     pub yes: bool,
-    /// Go on although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the kinds in brackets
+    /// Continue although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the kinds in brackets
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub accept_loss: Vec<Loss>,
 }
 
-/// Where this host's Docker Engine keeps its swarm.
+/// The `swarm` directory of this host's Docker Engine.
 pub async fn docker_folder() -> PathBuf {
     let root = match Engine::new(of_engine(None)).info().await {
         Ok(info) => info.data_root,
@@ -84,12 +84,12 @@ pub async fn remember_data_root() -> anyhow::Result<()> {
         .with_context(|| format!("write {DATA_ROOT}"))
 }
 
-/// Whether an Engine with this folder starts in Swarm mode.
+/// Whether an Engine with this `swarm` directory starts in Swarm mode.
 pub fn is_in_docker_swarm(folder: &Path) -> bool {
     folder.join("docker-state.json").exists()
 }
 
-/// Who may connect to published ports, and which host has which volumes. A move of several hosts remembers this, because a host can lose its rules with a restart.
+/// Who may connect to published ports, and which host has which volumes. A multi-host migration persists this, because a host can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct Choices {
     pub allow: Vec<Allowed>,
@@ -140,14 +140,14 @@ fn dockerd_flags() -> std::io::Result<Vec<String>> {
 
 #[derive(Clone)]
 pub struct Reader {
-    /// Set while a working swarm moves host by host.
+    /// Set while a running swarm is migrated host by host.
     is_following: bool,
     /// Set if the swarm is known to have a leader.
     is_working: bool,
     source: Source,
     /// The user is asked only once.
     unlock_key: Option<String>,
-    /// The firewalls whose rules in `DOCKER-USER` become allow lists. At first, this is only that of this host.
+    /// The firewalls whose rules in `DOCKER-USER` become allow lists. Initially only this host's.
     firewalls: Vec<HostRules>,
     volumes: HostVolumes,
 }
@@ -171,7 +171,7 @@ impl Reader {
         })
     }
 
-    /// From now on, reads a working swarm whose services leave it one after the other. Returns `choices` with the user's options added.
+    /// Switches to reading a running swarm whose services leave it one after the other. Returns `choices` with the user's options added.
     pub fn follow(&mut self, mut choices: Choices) -> Choices {
         choices
             .allow
@@ -184,7 +184,7 @@ impl Reader {
         choices
     }
 
-    /// If this host's Docker swarm has a leader, it will confirm its last change. The files alone cannot show that.
+    /// Checks whether this host's Docker swarm has a leader, which will confirm its last change. The files alone cannot show that.
     pub async fn trust_working_swarm(&mut self, folder: &Path) {
         self.is_working = is_in_docker_swarm(folder) && Api(&of_engine(None)).get("/nodes").await.is_ok();
     }
@@ -216,7 +216,7 @@ impl Reader {
         ))
     }
 
-    /// `own` is the old node that this host is.
+    /// `own` is this host's node in the old swarm.
     pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translated> {
         let mut allowed = self.source.allow.clone();
         if self.is_following {
@@ -251,7 +251,7 @@ impl Reader {
         confirm(consent.yes, question)
     }
 
-    /// Fails if the move would open ports or lose something, and the options do not allow that.
+    /// Fails if the migration would open ports or lose something, and the options do not allow that.
     pub fn check(&self, translated: &Translated, consent: &Consent) -> anyhow::Result<()> {
         ensure!(
             translated.firewall.unanswered.is_empty(),
@@ -261,7 +261,7 @@ impl Reader {
     }
 }
 
-/// Has the agent start the swarm. The backup and its key exist only in memory.
+/// Makes the agent start the swarm from `backup`. The backup and its key exist only in memory.
 pub async fn hand_over(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
     say!("starting the swarm in Skep");
     let key = BackupKey::new(rand::random());

@@ -6,7 +6,7 @@ use skep_host::say;
 use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_millis(300);
-/// How often the user is told what the command waits for.
+/// How often the reason for waiting is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The connection to a host has ended, so repeating the request is useless.
@@ -14,7 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 #[error("no connection to {0}")]
 pub struct Lost(pub String);
 
-/// Repeats `attempt` until it succeeds, a link is lost, or the timeout expires. Shows the last error from time to time.
+/// Repeats `attempt` until it succeeds, a connection is lost, or the timeout expires. Periodically prints the last error.
 pub async fn retry<T>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,

@@ -1,8 +1,6 @@
-//! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has set aside, and writes into that swarm what
-//! was changed in Skep since.
+//! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has preserved, and applies to it the changes made in Skep since.
 //!
-//! The command can be repeated after a crash. Skep's state is on disk (`parcel.rs`) before the host leaves Skep's swarm, and stays
-//! there until Docker has taken all of it.
+//! The command can be repeated after a crash. Skep's state is on disk (`parcel.rs`) before the host leaves Skep's swarm, and stays there until Docker has applied all of it.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +27,7 @@ use crate::core::old::OldSwarm;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Do not take along what was changed in Skep since the move
+    /// Discard the changes made in Skep since the migration
     #[arg(long)]
     pub discard_changes: bool,
     /// Read the unlock key of the old swarm from this file, instead of from standard input
@@ -77,7 +75,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         true => Some(back::skep_state().await?),
         false => None,
     };
-    // An interrupted `undo` may have drained the node. The parcel then has the state from before.
+    // An interrupted `undo` may have drained the node. The saved state then predates that drain.
     let is_current = running
         .as_ref()
         .is_some_and(|skep| !(drain::is_drained(skep) && parcel.exists()));
@@ -86,7 +84,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         (false, true) => Some(back::skep_state().await?),
         (false, false) => parcel.load()?,
     };
-    // The way back of several hosts was interrupted in its last moment. Its parcel lacks the services that had never moved.
+    // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never migrated.
     if !is_away && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
         say!("All hosts are in their Docker swarm already.");
         return parcel.delete();
@@ -142,7 +140,7 @@ async fn go_back(
     start_plain_containers().await.and(written)
 }
 
-/// Returns false if the host is in no swarm of Skep.
+/// Returns false if the host is not in a Skep swarm. Fails if that swarm is locked or has other nodes.
 fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     ensure!(
         !is_member(info) || info["Swarm"]["Nodes"] == 1,
@@ -179,7 +177,7 @@ impl Changes {
         })
     }
 
-    /// Reads Skep's state again, because somebody may have deployed while the question was open.
+    /// Reads Skep's state again, because somebody may have deployed while the prompt was waiting.
     async fn refresh(&mut self, consent: &Consent) -> anyhow::Result<()> {
         self.skep = back::skep_state().await?;
         self.difference = difference(&self.skep, &self.docker, true)?;
@@ -215,7 +213,7 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
     Ok(compare(&skep.state, docker, &scope)?)
 }
 
-/// Starts Docker with its old swarm. The caller must start the plain containers.
+/// Starts Docker with its old swarm. The caller must start the standalone containers.
 pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<()> {
     if is_in_skep {
         say!("leaving Skep's swarm");
@@ -228,7 +226,7 @@ pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result
         "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"
     );
     stop_docker().await?;
-    // Docker has made an empty folder, which the rename replaces.
+    // Docker has created an empty directory, which the rename replaces.
     let renamed = rename(&saved(folder), folder);
     start_docker().await?;
     if renamed.is_err() {

@@ -31,7 +31,7 @@ pub fn compare(baseline: &Baseline, skep: &ClusterState, hosts: &Inventories) ->
 pub struct BaselineFile(PathBuf);
 
 impl BaselineFile {
-    /// `folder` is Docker's folder `swarm`.
+    /// The file lies next to Docker's `swarm` directory.
     pub fn beside(folder: &Path) -> BaselineFile {
         BaselineFile(folder.with_file_name("swarm.baseline.json"))
     }

@@ -1,5 +1,4 @@
-//! Puts this host's table of passed ports into the kernel, and keeps it there: the nftables table, the routes for replies, and the
-//! iptables rule that lets passed connections through `DOCKER-USER`.
+//! Installs and maintains this host's port forwarding in the kernel: the nftables table, the routes for replies, and the iptables rule that accepts forwarded connections in `DOCKER-USER`.
 
 use std::path::Path;
 
@@ -14,7 +13,7 @@ use skep_network::io::{iptables, nft, routes};
 
 use super::test;
 
-/// How often the targets of a new table are tested before a port is left without any. Other hosts may get the table a moment later.
+/// How many test rounds run for a new table before a port is left without targets. Other hosts may get the table a moment later.
 const FIRST_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
@@ -37,12 +36,12 @@ impl Kernel {
         }
     }
 
-    /// Whether `other` gives all hosts the numbers that they have now, and with them the same marks and routes.
+    /// Whether `other` numbers all hosts as the current table does, so that marks and routes stay the same.
     pub fn has_hosts_of(&self, other: &HostTable) -> bool {
         self.host.own == other.own && self.host.table.hosts == other.table.hosts
     }
 
-    /// Takes a table with the same hosts. What is known about these hosts stays.
+    /// Switches to a table with the same hosts. Their test results are kept.
     pub fn change(&mut self, host: HostTable) {
         (self.host, self.logged) = (host, None);
     }
@@ -113,10 +112,10 @@ impl Kernel {
     }
 }
 
-/// Removes the rules and the stored table. No agent may keep them meanwhile.
+/// Removes the rules and the stored table. No agent may be maintaining them meanwhile.
 ///
 /// # Errors
-/// When a part cannot be removed. The file goes last, so that the removal can be repeated.
+/// When a step fails. The file is removed last, so that the removal can be retried.
 pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
     let file = PassingFile::new(state_dir);
     if file.exists() {

@@ -1,5 +1,4 @@
-//! The agent's task that owns this host's table of passed ports. It takes new tables through a socket that only root can use, and
-//! keeps the rules in force. A request is one line of JSON: a table, or `null` to remove the table. The answer is one line, too.
+//! The agent's task that owns this host's table of forwarded ports. It receives new tables through a root-only socket, and keeps the rules installed. A request is one line of JSON: a table, or `null` to remove the table. The response is one line, too.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use super::kernel::{self, Kernel};
 
 /// The pause between two rounds of tests.
 const TEST_PAUSE: Duration = Duration::from_millis(400);
-/// How often rules are put back that another program has removed.
+/// How often rules that another program has removed are restored.
 const REPAIR: Duration = Duration::from_secs(2);
 /// How long a client may take to send its request.
 const REQUEST: Duration = Duration::from_secs(5);
@@ -27,10 +26,10 @@ pub type Reply = Result<Vec<String>, String>;
 pub struct Server {
     state_dir: PathBuf,
     driver: Driver,
-    /// `None` while this host takes part in no move.
+    /// `None` while this host takes part in no migration.
     kernel: Option<Kernel>,
     repair_due: Instant,
-    /// The last error of the rounds, which is logged only once.
+    /// The error of the last round, stored so that it is logged only once.
     failure: Option<String>,
 }
 
@@ -89,7 +88,7 @@ impl Server {
         Ok(json_lines::write(&mut stream, &reply).await?)
     }
 
-    /// A table that is stored, but could not be applied, is tried again in the next rounds.
+    /// Sets or removes the table. A table that was stored but could not be applied is retried in later rounds.
     async fn change(&mut self, host: Option<HostTable>) -> anyhow::Result<Vec<String>> {
         match host {
             Some(host) => self.adopt(host).await?,

@@ -1,5 +1,4 @@
-//! Names a service that has moved to Skep as soon as somebody deploys it in Docker Swarm again. This runs in the agent's small mode,
-//! because no `skep migrate` is at work between two steps of a move.
+//! Reports a migrated service as soon as somebody deploys it in Docker Swarm again. The agent runs this check even next to an Engine in Swarm mode, because no `skep migrate` runs between two steps of a migration.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use crate::core::import::ImportError;
 
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Calls `show` whenever the complaint changes. `None` means that all is well again. Never returns.
+/// Calls `show` whenever the warning changes. `None` means that the conflict is resolved. Never returns.
 pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>)) {
     let mut shown = None;
     loop {
@@ -23,21 +22,21 @@ pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>
                 show(now.as_deref());
                 shown = now;
             }
-            // Workers cannot list services, and Docker restarts during a move.
+            // Workers cannot list services, and Docker restarts during a migration.
             Err(error) => tracing::debug!(error = format!("{error:#}"), "list the services of Docker Swarm"),
         }
     }
 }
 
-/// Returns the text for the user if a service is on both sides.
+/// Returns a warning for the user if a service exists in both Docker Swarm and Skep.
 ///
 /// # Errors
-/// When the table of the move is damaged, or this host is no working manager of Docker Swarm.
+/// When the migration's table is damaged, or this host is not a working manager of Docker Swarm.
 pub async fn complaint(state_dir: &Path, engine: &Engine) -> anyhow::Result<Option<String>> {
     let Some(host) = PassingFile::new(state_dir).load()? else {
         return Ok(None);
     };
-    // A request to the Engine's socket would start an Engine that the move has stopped.
+    // A request to the Engine's socket would start an Engine that the migration has stopped.
     if systemd::property("docker.service", "ActiveState").await? != "active" {
         return Ok(None);
     }

@@ -23,14 +23,14 @@ pub enum FolderError {
 }
 
 /// # Errors
-/// When the folder is not a manager's, or a file cannot be read.
+/// The directory does not belong to a manager, or a file cannot be read.
 pub fn read(folder: &Path) -> Result<Files, FolderError> {
     let path = folder.join(KEY_FILE);
     let key_file = fs::read(&path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => FolderError::NoSwarm(folder.to_path_buf()),
         _ => FolderError::Read(path, error),
     })?;
-    // Logs first: a running manager deletes a log only after it has written the snapshot that replaces the log.
+    // Read the logs first: a running manager deletes a log only after it has written the snapshot that replaces the log.
     let logs = files(&folder.join(LOGS), "wal")?;
     let snapshots = files(&folder.join(SNAPSHOTS), "snap")?;
     if logs.is_empty() && snapshots.is_empty() {
@@ -43,7 +43,7 @@ pub fn read(folder: &Path) -> Result<Files, FolderError> {
     })
 }
 
-/// The files with this extension, sorted by name. etcd's names sort from the oldest to the newest.
+/// Reads the files with this extension, sorted by name. etcd's names sort from oldest to newest.
 fn files(folder: &Path, extension: &str) -> Result<Vec<File>, FolderError> {
     let unread = |error| FolderError::Read(folder.to_path_buf(), error);
     let entries = match fs::read_dir(folder) {

@@ -47,7 +47,7 @@ fn constraints<'a>(difference: &'a Difference, name: &str) -> &'a [String] {
     placement.map_or(&[], |placement| &placement.constraints)
 }
 
-/// As a move of several hosts does.
+/// Removes the service from Docker Swarm, as a multi-host migration does.
 fn remove_from_docker(old: &mut OldSwarm, name: &str) {
     old.services.retain(|service| service.spec.name != name);
     old.titles.retain(|_, title| *title != format!("service {name}"));

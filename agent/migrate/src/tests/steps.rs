@@ -1,4 +1,4 @@
-//! Tests the order of a move of several hosts, the table of passed ports, and the import of services into a running swarm.
+//! Tests the order of a multi-host migration, the table of forwarded ports, and the import of services into a running swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

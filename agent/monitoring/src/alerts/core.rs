@@ -1,9 +1,9 @@
-//! Pure functions that decide when alerts are sent, and what they say.
+//! Pure functions that decide when alerts are sent, and what they contain.
 //!
-//! - [`webhook`]: the address that alerts go to, and how the swarm stores it.
-//! - [`memory`]: when each fault began, and which alerts were sent.
-//! - [`message`]: what is sent.
-//! - [`shown`]: what `skep alert ls` and `skep status` show.
+//! - [`webhook`]: the URL that alerts are sent to, and how the swarm stores it.
+//! - [`memory`]: when each issue began, and which alerts were sent.
+//! - [`message`]: the alert's JSON body.
+//! - [`shown`]: the output of `skep alert ls` and `skep status`.
 
 pub mod memory;
 pub mod message;

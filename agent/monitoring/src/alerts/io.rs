@@ -1,4 +1,4 @@
-//! Sends an alert to the user's server, and reads the server's answer.
+//! Posts an alert to the user's webhook, and reads the response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,10 @@ use crate::alerts::core::message::Message;
 use crate::alerts::core::webhook::Webhook;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Bytes of an answer that are read.
 const ANSWER: usize = 4096;
-/// Characters of an answer that are shown.
+/// Max characters of a response that are shown to users.
 const SHOWN: usize = 200;
-/// Any piece of a secret with this many characters is hidden in an answer. A server may repeat a secret shortened, or with escapes.
+/// Any substring of a secret of this length is redacted from a response, because a server may echo a secret truncated or escaped.
 const PIECE: usize = 8;
 
 /// These errors contain neither the webhook's address nor its token, because both are secrets.
@@ -40,7 +39,7 @@ fn colon(text: &str) -> String {
 }
 
 /// # Errors
-/// If the server cannot be reached, or answers anything but success.
+/// The server is unreachable, or its response is not a success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
     // A new client each time: months may pass between two alerts.
     let client = http_client::client(None)?.build().map_err(WebError::from)?;
@@ -51,7 +50,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookRespons
     let answer = http_client::send(request.body(serde_json::to_vec(message)?), DEADLINE).await?;
     let status = answer.status();
     let body = Limited::new(reqwest::Body::from(answer), ANSWER).collect();
-    // What it says matters less than that it took the message.
+    // The status decides success, so a failure to read the body is ignored.
     let body = timeout(DEADLINE, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let text = told(&String::from_utf8_lossy(&body), webhook);
@@ -64,7 +63,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookRespons
     }
 }
 
-/// One line of an answer, without the address and the token if the server repeats them.
+/// Shortens a response to one line, and redacts the URL and the token if the server echoes them.
 fn told(text: &str, webhook: &Webhook) -> String {
     let uri: Option<Uri> = webhook.url.parse().ok();
     let path = uri.as_ref().map(|uri| uri.path().trim_start_matches('/'));
@@ -81,7 +80,7 @@ fn told(text: &str, webhook: &Webhook) -> String {
     words.join(" ").chars().take(SHOWN).collect()
 }
 
-/// Replaces each stretch of the text that is a secret, or a piece of one, by three dots.
+/// Replaces each run of text that matches a secret, or part of one, with three dots.
 fn without<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
     let text: Vec<char> = text.chars().collect();
     let mut is_secret = vec![false; text.len()];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The number behind a word at the beginning of a line, as in `cpu.stat`.
+/// Parses the number after the key `name` at the start of a line, as in `cpu.stat`.
 pub fn value(text: &str, name: &str) -> Option<u64> {
     let lines = text.lines().filter_map(|line| line.split_once([' ', ':']));
     let mut found = lines.filter(|(key, _)| *key == name);
@@ -33,7 +33,7 @@ pub fn transferred(text: &str) -> (u64, u64) {
     sums
 }
 
-/// What went through a network interface.
+/// Traffic counters of a network interface. `received` and `sent` are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Passed {
     pub received: u64,
@@ -42,7 +42,7 @@ pub struct Passed {
     pub sent_packets: u64,
 }
 
-/// By interface, from `/proc/PID/net/dev`.
+/// Parses `/proc/PID/net/dev` into counters by interface.
 pub fn interfaces(text: &str) -> BTreeMap<String, Passed> {
     let interfaces = text.lines().filter_map(|line| line.split_once(':'));
     let read = interfaces.map(|(name, numbers)| {
@@ -59,7 +59,7 @@ pub fn interfaces(text: &str) -> BTreeMap<String, Passed> {
     read.collect()
 }
 
-/// What disks have done.
+/// I/O counters of a disk. `reads` and `writes` are operations, `read` and `written` are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Worked {
     pub reads: u64,
@@ -68,9 +68,9 @@ pub struct Worked {
     pub written: u64,
 }
 
-/// By device, with partitions, from `/proc/diskstats`.
+/// Parses `/proc/diskstats` into counters by device, including partitions.
 pub fn disks(text: &str) -> BTreeMap<String, Worked> {
-    /// Bytes, whatever the disk's own are (Documentation/admin-guide/iostats.rst).
+    /// Always 512 bytes, whatever the disk's real sector size (Documentation/admin-guide/iostats.rst).
     const SECTOR: u64 = 512;
     let read = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -91,7 +91,7 @@ pub fn disks(text: &str) -> BTreeMap<String, Worked> {
     read.collect()
 }
 
-/// Processors, and the ticks of the clock (1/100 s) in which they were busy, from `/proc/stat`.
+/// Parses `/proc/stat` into the number of CPUs and their busy time, in ticks of 1/100 s.
 pub fn busy(text: &str) -> (u32, u64) {
     let cpus = text.lines().filter(|line| {
         let number = line.strip_prefix("cpu").unwrap_or("");

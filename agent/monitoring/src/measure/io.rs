@@ -13,10 +13,10 @@ use super::core::{self, Passed, Worked};
 
 /// Length of a tick of `/proc/stat`, in nanoseconds (USER_HZ is 100 on all of Linux's architectures but alpha and ia64).
 const TICK: u64 = 10_000_000;
-/// Above it, a group of version 1 has no limit: it shows the largest number of whole pages.
+/// A cgroup v1 limit above this means no limit, which the kernel shows as the largest page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
 
-/// A file that is not there has nothing to say: the container has ended, or the kernel does not count this.
+/// Returns `None` for a missing file: the container has ended, or the kernel lacks this counter.
 fn text(path: impl AsRef<Path>) -> Option<String> {
     read_to_string(path).ok()
 }
@@ -25,7 +25,7 @@ fn number(path: PathBuf) -> Option<u64> {
     text(path)?.trim().parse().ok()
 }
 
-/// `address`: the node's.
+/// Measures the host. `address` is the node's address.
 pub fn host(folders: &[PathBuf], address: &str) -> HostMeasure {
     let stat = text("/proc/stat").unwrap_or_default();
     let memory = text("/proc/meminfo").unwrap_or_default();
@@ -52,13 +52,12 @@ pub fn host(folders: &[PathBuf], address: &str) -> HostMeasure {
     }
 }
 
-/// What went through the interfaces of this host.
+/// Traffic counters of this host's interfaces.
 pub fn interfaces() -> BTreeMap<String, Passed> {
     core::interfaces(&text("/proc/self/net/dev").unwrap_or_default())
 }
 
-/// Interfaces with a device behind them: bridges, bonds and VLANs would count the same packets again. Where none has one, as in some
-/// virtual machines and containers, it is the interface with the node's address.
+/// Counters of the physical interfaces only, because bridges, bonds and VLANs would count the same packets again. If there is none, as in some virtual machines and containers, uses the interface with the node's address.
 fn cards(address: &str) -> BTreeMap<String, CardMeasure> {
     let all = interfaces();
     let is_device = |name: &str| Path::new("/sys/class/net").join(name).join("device").exists();
@@ -86,14 +85,14 @@ fn cards(address: &str) -> BTreeMap<String, CardMeasure> {
     cards.collect()
 }
 
-/// Those with a device behind them: what others do arrives there.
+/// Counters of the physical disks only, because the I/O of virtual devices is also counted there.
 pub fn disks() -> BTreeMap<String, Worked> {
     let mut disks = core::disks(&text("/proc/diskstats").unwrap_or_default());
     disks.retain(|name, _| Path::new("/sys/block").join(name).join("device").exists());
     disks
 }
 
-/// By folder.
+/// Size and free space of the file systems, by directory.
 pub fn rooms(folders: &[PathBuf]) -> BTreeMap<String, DiskMeasure> {
     folders.iter().filter_map(|folder| disk(folder)).collect()
 }
@@ -107,7 +106,7 @@ fn disk(folder: &Path) -> Option<(String, DiskMeasure)> {
     Some((folder.display().to_string(), measure))
 }
 
-/// Of the container with this process. `None`: it has ended.
+/// Measures the container of this process. Returns `None` if it has ended.
 pub fn process(mounts: &Mounts, pid: i64) -> Option<TaskMeasure> {
     let groups = text(format!("/proc/{pid}/cgroup"))?;
     let devices = text(format!("/proc/{pid}/net/dev"))?;
@@ -126,7 +125,7 @@ pub fn process(mounts: &Mounts, pid: i64) -> Option<TaskMeasure> {
     Some(first(measure, group))
 }
 
-/// Version 2.
+/// Reads the cgroup v2 counters.
 fn second(measure: TaskMeasure, folder: &Path) -> TaskMeasure {
     let stat = text(folder.join("cpu.stat")).unwrap_or_default();
     let pages = text(folder.join("memory.stat")).unwrap_or_default();
@@ -142,7 +141,7 @@ fn second(measure: TaskMeasure, folder: &Path) -> TaskMeasure {
     }
 }
 
-/// Version 1 has a group for each kind of figure. It fills what is missing: both can be in use on one host.
+/// Fills in missing values from cgroup v1, which has one hierarchy per controller. A host can use both versions at once.
 fn first(measure: TaskMeasure, group: impl Fn(&str) -> Option<PathBuf>) -> TaskMeasure {
     let of = |controller, file| group(controller).map(|folder| folder.join(file));
     let pages = of("memory", "memory.stat").and_then(text).unwrap_or_default();
@@ -173,9 +172,9 @@ fn first(measure: TaskMeasure, group: impl Fn(&str) -> Option<PathBuf>) -> TaskM
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
     pub all: u64,
-    /// Of its processes.
+    /// Anonymous memory of its processes.
     pub processes: u64,
-    /// Parts of files.
+    /// Page cache.
     pub files: u64,
 }
 

@@ -28,10 +28,10 @@ use crate::faults;
 use crate::measure::io::{MemoryUse, interfaces, memory};
 use crate::measure::{measure, processes};
 
-/// Longer than a swarm is without a leader when one dies.
+/// Longer than the election after a leader's failure.
 const ELECTION: Duration = Duration::from_secs(10);
 
-/// What metrics are made of.
+/// The sources of all metrics.
 pub struct Source {
     pub host_context: HostContext,
     pub context: NodeContext,
@@ -39,13 +39,13 @@ pub struct Source {
     pub counters: Mutex<Counters>,
 }
 
-/// What goes on from one answer to the next.
+/// State that is kept between scrapes.
 #[derive(Default)]
 pub struct Counters {
     pub usage: Usage,
     pub failures: Failures,
     cache: faults::Cache,
-    /// When this manager had a leader last.
+    /// When this manager last had a leader.
     led_at: Option<Instant>,
 }
 
@@ -149,7 +149,7 @@ pub async fn containers(source: &Source) -> (Vec<Container>, Host) {
     (containers.collect(), host)
 }
 
-/// As the container has them.
+/// Rebuilds the labels of the task's container.
 fn labels(task: &TaskItem, node_id: &str) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
     let own = [

@@ -9,10 +9,10 @@ use super::core::node::Process;
 use crate::measure::core::value;
 use crate::measure::io::disks;
 
-/// What cannot be read is 0.
+/// Reads the agent's own resource usage. Values that cannot be read are 0.
 pub fn process() -> Process {
     let stat = read_to_string("/proc/self/stat").unwrap_or_default();
-    // Behind the name, which may have spaces: state, then utime and stime as fields 14 and 15 of proc_pid_stat(5).
+    // The name may contain spaces, so parse after it: state, then utime and stime as fields 14 and 15 of proc_pid_stat(5).
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let ticks = fields.split(' ').skip(11).take(2);
     let ticks: u64 = ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
@@ -24,7 +24,7 @@ pub fn process() -> Process {
     }
 }
 
-/// Without its network cards. `now`: Unix time.
+/// Reads the host's statistics, except those of its network interfaces. `now` is Unix time.
 pub fn host(now: i64) -> Host {
     let text = |path: &str| read_to_string(path).unwrap_or_default();
     let root = statvfs("/").ok();

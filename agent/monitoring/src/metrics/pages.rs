@@ -1,4 +1,4 @@
-//! Builds the pages that Prometheus scrapes. `metrics.rs` lists these pages.
+//! Builds the responses for the endpoints that Prometheus scrapes. `metrics.rs` lists these endpoints.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,11 +9,11 @@ use super::core::readers::targets;
 use super::core::{self, cadvisor};
 use super::facts::{self, Source};
 
-/// An answer: its type and its text.
+/// A response's content type and body.
 type Page = (&'static str, String);
 
 impl Source {
-    /// `Err`: why there is no such page.
+    /// Renders the endpoint at `path`. The error is the message for the client.
     pub async fn page(&self, path: &str, client: IpAddr, settings: &MetricsItem) -> Result<Page, String> {
         let page =
             match path.trim_end_matches('/') {

@@ -1,4 +1,4 @@
-//! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and answers clients that lack permission.
+//! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and rejects clients that lack permission.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -30,23 +30,23 @@ use super::facts::Source;
 #[cfg(test)]
 mod tests;
 
-/// For clients that may read, and once more for strangers. All containers of another node come from that node's address.
+/// Applies separately to allowed and to denied clients. All containers of another node share that node's address.
 const CONNECTIONS: Limits = Limits {
     in_all: 64,
     of_one: 16,
     grace: Duration::ZERO,
 };
-/// For the first question of a client, and for each further one.
+/// Timeouts for a client's first request, and for each further one.
 const FIRST: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(150);
-/// For a stranger's question.
+/// Timeout for a denied client's request.
 const REFUSAL: Duration = Duration::from_secs(1);
-/// Bytes of a request's head.
+/// Max size of a request's headers, in bytes.
 const HEAD: usize = 16 << 10;
 
 type Answer = Response<Full<Bytes>>;
 
-/// Until it is dropped.
+/// Serves until the future is dropped.
 pub async fn serve(listener: TcpListener, source: &Arc<Source>, settings: &MetricsItem) -> Infallible {
     let is_reader = |client| {
         let client = source.driver.resolve_alias(client);
@@ -60,7 +60,7 @@ pub async fn serve(listener: TcpListener, source: &Arc<Source>, settings: &Metri
     share(listener, is_reader, respond).await
 }
 
-/// Gives each client its share of the connections.
+/// Accepts connections, and gives each client a fair share of them.
 async fn share<F: Future<Output = Answer> + Send>(
     listener: TcpListener,
     is_reader: impl Fn(IpAddr) -> bool,
@@ -130,7 +130,7 @@ async fn answer(
     response
 }
 
-/// Waits for the question, since some clients do not read an answer that comes before it.
+/// Reads the request first, because some clients ignore a response that arrives before they have sent it.
 async fn refuse(mut stream: TcpStream, reason: String) -> std::io::Result<()> {
     if stream.read(&mut [0; 2048]).await? == 0 {
         return Ok(());

@@ -86,7 +86,7 @@ fn measure() -> Measure {
 fn a_node_says_this() {
     let mut usage = Usage::default();
     let service = |_: &str| Some("web");
-    // What was used before is left out, and a task that is new counts from its beginning.
+    // Earlier usage is excluded, and a new task counts from its start.
     usage.take(&BTreeMap::from([("a".to_string(), task(4))]), service);
     usage.take(&measure().tasks, service);
     let table = TableUsage {

@@ -14,7 +14,7 @@ pub struct Clients {
     v6: Ranges,
 }
 
-/// First and last addresses. The ranges are sorted, and neither overlap nor touch.
+/// Inclusive address ranges as (first, last). They are sorted, and neither overlap nor touch.
 type Ranges = Vec<(u128, u128)>;
 
 impl Clients {
@@ -30,7 +30,7 @@ impl Clients {
         Clients::all_v4().or(&Clients::all_v6())
     }
 
-    /// The addresses from `first` to `last`. The set is empty if the two differ in family, or `last` is the lower one.
+    /// Returns the addresses from `first` to `last`. The set is empty if their families differ, or if `last` is lower than `first`.
     pub fn range(first: IpAddr, last: IpAddr) -> Clients {
         let mut clients = Clients::default();
         match (first, last) {
@@ -57,7 +57,7 @@ impl Clients {
         }
     }
 
-    /// Reads a list of `skep.ingress.allow`, where an empty list means everybody.
+    /// Converts the value of `skep.ingress.allow`. An empty list allows all addresses.
     pub fn allowed_by(list: &[IpNet]) -> Clients {
         match list {
             [] => Clients::all(),
@@ -138,7 +138,7 @@ fn difference(ranges: &[(u128, u128)], holes: &[(u128, u128)]) -> Ranges {
     result
 }
 
-/// Cuts a range of addresses with `bits` bits into networks. Returns the first address and the prefix length of each.
+/// Splits a range into CIDR blocks, and returns the first address and prefix length of each. `bits` is the width of an address.
 fn blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
     let end_of =
         |start: u128, host_bits: u32| start | u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);

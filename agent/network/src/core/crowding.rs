@@ -9,13 +9,13 @@ use skep_ebpf_loader::FlowReport;
 
 use crate::core::problems::Problem;
 
-/// The warning begins when the table is `TIGHT` percent full, and ends below `RELAXED` percent.
+/// The warning is raised when the table is `TIGHT` percent full, and cleared below `RELAXED` percent.
 const TIGHT: u64 = 80;
 const RELAXED: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
-const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Keep strangers out with skep.ingress.allow, \
+const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Block unwanted clients with skep.ingress.allow, \
                       or spread the tasks over more nodes";
 
 /// Remembers whether the flow table is nearly full, and when connections were last evicted.

@@ -18,11 +18,11 @@ use skep_model::{
     Address, EndpointItem, Items, NetworkAttachment, NetworkItem, ServiceItem, TaskItem, TaskState,
 };
 
-/// Docker's resolver in each container that is on a network of its own.
+/// Docker's embedded resolver, in each container that is on a user-defined network.
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const DNS_PORT: u16 = 53;
 
-/// The table for a node with these items. `namespaces` are the network namespaces of local containers, by address.
+/// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local containers, by address.
 pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
     let known = Known::new(items, namespaces);
     let mut table = Table::default();
@@ -35,13 +35,13 @@ pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
     table
 }
 
-/// The items, and the local containers that may ask.
+/// The assignments, indexed for building the table, and the local containers that may send queries.
 struct Known<'a> {
     items: &'a Items,
     containers: BTreeMap<String, Container<'a>>,
     /// By network id.
     services: BTreeMap<&'a str, Vec<&'a ServiceItem>>,
-    /// By network id, except those that drain: names do not resolve to them.
+    /// By network id. Draining endpoints are omitted, because names do not resolve to them.
     endpoints: BTreeMap<&'a str, Vec<&'a EndpointItem>>,
 }
 
@@ -61,8 +61,7 @@ struct Container<'a> {
 impl<'a> Known<'a> {
     fn new(items: &'a Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
-        // Task items tell who may ask: a task asks from its start to its end, but has an endpoint only while it runs. Ended tasks
-        // are left out, because their addresses may belong to others now.
+        // Clients come from task assignments, not endpoints: a task sends queries from its start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have been reassigned.
         let tasks = items.tasks.values();
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
@@ -75,8 +74,7 @@ impl<'a> Known<'a> {
             containers.insert(format!("task/{}", task.id), container);
         }
         for attachment in items.attachments.values() {
-            // A plain container has one attachment for each network. During `docker network connect`, the new attachment has a
-            // namespace before it has a container id.
+            // A standalone container has one attachment for each network. During `docker network connect`, the new attachment has a namespace before it has a container id.
             let mut addresses = attachment.network.addresses.iter();
             let namespace = addresses.find_map(|address| namespaces.get(&address.ip()));
             let container = match (namespace, attachment.container_id.as_str()) {
@@ -231,8 +229,7 @@ fn has_servers(task: &TaskItem) -> bool {
     dns.is_some_and(|dns| !dns.nameservers.is_empty())
 }
 
-/// Makes a name known, with or without addresses: the name of a service without tasks still belongs to the swarm, and is not forwarded
-/// to other servers.
+/// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and must not be forwarded to other servers.
 fn add_all(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;

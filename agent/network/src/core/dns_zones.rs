@@ -1,7 +1,7 @@
 //! Builds the DNS zones for clients outside the swarm. A zone has the gateway's host names, SRV records, and the services that publish
 //! ports. `dns/src/catalog/zone.rs` answers the queries. `core/names.rs` has the names for containers.
 //!
-//! A name resolves only to addresses that answer: the service's ingress address if it has one, or else the nodes that are alive.
+//! A name resolves only to reachable addresses: the service's floating IP if it has one, or else the nodes that are alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,12 +11,12 @@ use skep_model::{
     Address, IngressMode, Items, NamedItem, PeerItem, PortConfig, Protocol, PublishMode, PublishedItem, ip_of,
 };
 
-/// What the names are made from.
+/// The inputs from which the zones are built.
 pub struct Scene<'a> {
     pub items: &'a Items,
-    /// By node index: `false` while the probes miss the node. Nodes that are absent count as alive.
+    /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes that the probes miss, but whose kernel answers. Their tasks count if a service has no others.
+    /// Nodes that fail their probes, but whose kernel still responds. Their tasks are used only if a service has no others.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
@@ -25,7 +25,7 @@ pub struct Scene<'a> {
     pub hosts: &'a BTreeSet<String>,
 }
 
-/// Usual names of ports (IANA), as SRV records have them.
+/// IANA service names of well-known ports, as used in SRV records.
 const KNOWN: &[(u32, &str)] = &[
     (22, "ssh"),
     (25, "smtp"),
@@ -131,7 +131,7 @@ impl Scene<'_> {
         self.items.published.get(&named.service_id)
     }
 
-    /// Where clients reach the service now.
+    /// The addresses at which clients can currently reach the service.
     fn addresses(&self, named: &NamedItem) -> Vec<IpAddr> {
         let nodes = self.living().filter(|node| named.nodes.contains(&node.index));
         let mut nodes: Vec<&PeerItem> = nodes.collect();
@@ -148,7 +148,7 @@ impl Scene<'_> {
         let on_nodes = || nodes.iter().flat_map(|node| self.of_node(node, has_v6)).collect();
         match published {
             _ if nodes.is_empty() => Vec::new(),
-            // Only the nodes with a task answer on a port of the host.
+            // A host-mode port is open only on the nodes that run a task.
             _ if !named.host_ports.is_empty() => on_nodes(),
             None => Vec::new(),
             Some(published) => match published.ingress_address {

@@ -27,7 +27,7 @@ const TO_HOST: &str = "fib daddr type local";
 pub struct FirewallInputs<'a> {
     /// The published ports on which this node accepts connections.
     pub ports: &'a BTreeSet<Port>,
-    /// Published ports that answer only on one ingress address.
+    /// Published ports that are served on only one floating IP.
     pub dedicated: Vec<Dedicated>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a Local>,
@@ -344,7 +344,7 @@ fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
     )
 }
 
-/// A chain of iptables that our packets must pass.
+/// An iptables chain that Skep's packets must pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
     /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
@@ -405,7 +405,7 @@ const COMMENT: &str = "skep";
 /// The comment that marks [`passed_rule`].
 const PASSED_COMMENT: &str = "skep-move";
 
-/// The `iptables` arguments of the rule that accepts passed connections (`network/core/passing/`). Their first host has checked them.
+/// The `iptables` arguments of the rule that accepts forwarded connections (`network/core/passing/`). The forwarding host has already checked them.
 pub fn passed_rule() -> Vec<String> {
     let rule = format!(
         "-m connmark --mark {ACCEPTED:#x}/{ACCEPTED:#x} -m comment --comment {PASSED_COMMENT} -j ACCEPT"
@@ -421,7 +421,7 @@ pub fn is_passed_rule_first(listed: &str) -> bool {
     rules.next().is_some_and(|rule| rule.contains(PASSED_COMMENT))
 }
 
-/// The `ip6tables` arguments of the rule that accepts bridged frames. The rule is no [`is_own_rule`]: it must stay as long as the policy.
+/// The `ip6tables` arguments of the rule that accepts bridged frames. It does not match [`is_own_rule`], because it must stay as long as the DROP policy does.
 pub fn bridged_rule() -> Vec<String> {
     let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
     rule.split(' ').map(str::to_string).collect()

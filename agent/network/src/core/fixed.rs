@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-/// The link-local address at which containers find their node's metrics, and its DNS until that listens on their loopback.
+/// The link-local address at which containers reach their node's metrics. It also serves DNS until the node's DNS listens on the container's loopback.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 /// When a node itself connects to a published port, the connection is redirected to this placeholder address.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);

@@ -14,25 +14,24 @@ use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// So few observers are no majority of anything: see `docs/ingress.md`.
+/// With this many observers or fewer, no majority survives a failure: see `docs/ingress.md`.
 const PAIR: usize = 2;
 
-/// One address as this node sees it.
+/// Where and how this node would hold one floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Home {
     pub address: IpAddr,
     pub dedicated: bool,
     /// None: this node has no interface for it.
     pub interface: Option<Interface>,
-    /// The swarm is too small for a majority, so a node that misses the other looks at its own connection.
+    /// The swarm is too small for a majority, so a node that loses contact with the other checks its own link.
     pub pair: bool,
     /// The owners that have an ingress hook and have not confirmed that the provider routes the address to them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
 impl Home {
-    /// Whether the provider may still route the address to a living previous holder. Clouds filter source addresses, so replies
-    /// must not leave through the new holder yet.
+    /// Whether the provider may still route the address to the previous active node, which is alive. Clouds filter source addresses, so replies must not leave through the new active node yet.
     pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
         let is_unconfirmed = match held.holder {
             Some(holder) => self.unconfirmed.contains(&holder),
@@ -49,18 +48,18 @@ pub struct Interface {
     pub name: String,
     pub mac: [u8; 6],
     pub carrier: bool,
-    /// The node's own address there, for its questions to the router.
+    /// The node's own address on the interface, the source of ARP requests to the router.
     pub own: Option<Ipv4Addr>,
-    /// Router of the default route that leads out of it.
+    /// The gateway of the default route through this interface.
     pub router: Option<Ipv4Addr>,
-    /// The address's subnet, where no address of this node makes the kernel know the way to it.
+    /// The address's subnet, if no address of this node already gives the kernel a route to it.
     pub route: Option<IpNet>,
 }
 
-/// By index of the lease.
+/// Keyed by lease index.
 pub type Homes = BTreeMap<u32, Home>;
 
-/// The homes of all ingress addresses on this node, and the problems with them.
+/// Computes the placements of all floating IPs on this node, and the problems with them.
 pub fn homes(
     items: &Items,
     snapshot: &Snapshot,
@@ -111,7 +110,7 @@ pub fn homes(
     (homes, problems)
 }
 
-/// What the data plane is told of them.
+/// Converts the placements to entries for the data plane.
 pub fn entries(homes: &Homes) -> Vec<IngressEntry> {
     let entries = homes.values().map(|home| IngressEntry {
         address: home.address,
@@ -160,7 +159,7 @@ fn choose<'a>(
         .or(data_path)
 }
 
-/// None: it has no Ethernet address, so nothing could be announced on it.
+/// Returns `None` if the link has no Ethernet address, because nothing could be announced on it.
 fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
     let own = link.subnets.iter().find_map(|known| match known {
         IpNet::V4(known) if subnet.contains(&IpAddr::V4(known.addr())) => Some(known.addr()),
@@ -302,7 +301,7 @@ mod tests {
     fn a_named_interface_wins_and_is_missed() {
         let interface = home("192.168.50.100/24", "eth2").0.interface.unwrap();
         assert_eq!((interface.index, interface.own), (4, None));
-        // The way to the subnet leads by eth1; a second route would split it.
+        // The route to the subnet goes through eth1. A second route would split the subnet.
         assert_eq!(interface.route, None);
         let (missing, problems) = home("192.168.50.100/24", "eth7");
         assert_eq!(missing.interface, None);

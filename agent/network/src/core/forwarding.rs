@@ -1,9 +1,9 @@
-//! Decides how this host passes published ports on to other hosts during a move from Docker Swarm. `agent/src/passing.rs` applies it.
+//! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm. `agent/src/passing.rs` applies it.
 //!
-//! - [`host`]: this host's copy of the table, and the marks of connections.
-//! - [`targets`]: which hosts get the connections, given the results of tests.
+//! - [`host`]: this host's copy of the forwarding table, and the connection marks.
+//! - [`targets`]: chooses the hosts that get the connections, based on health checks.
 //! - [`rules`]: the text of the nftables table, and the routes for replies.
-//! - [`mesh`]: what changes in the data plane of a host that has moved.
+//! - [`mesh`]: the changes to the data plane of a migrated host.
 
 pub mod host;
 pub mod mesh;

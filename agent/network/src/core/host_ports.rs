@@ -41,7 +41,7 @@ impl PortRecord {
                 || other.host_ip.is_unspecified())
     }
 
-    /// Says who else has this port, if it is the routing mesh or another container on an overlay.
+    /// Describes the conflict if the routing mesh or another container on an overlay already uses this port.
     pub fn conflict(&self, mesh: &BTreeSet<Port>, taken: &[PortRecord]) -> Option<&'static str> {
         if mesh.contains(&self.port()) {
             return Some("a service of the swarm publishes it");
@@ -51,8 +51,7 @@ impl PortRecord {
     }
 }
 
-/// Returns the ways to satisfy a binding, best first. Each way has one record for each address family. `previous` are the ports that the
-/// container had before Docker moved them to another of its networks.
+/// Returns the candidates for a binding, best first. Each candidate has one record per address family. `previous` lists the ports that the container had before Docker moved them to another of its networks.
 ///
 /// # Errors
 /// When the protocol or the address is not supported.

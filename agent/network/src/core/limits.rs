@@ -71,7 +71,7 @@ fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
     })
 }
 
-/// The addresses on which a port answers: one ingress address, or all addresses of one family.
+/// The addresses on which a port is served: one floating IP, or all addresses of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Address(IpAddr),

@@ -20,7 +20,7 @@ pub const HOST_NAME: &str = "skep0";
 pub const HOST_PEER_NAME: &str = "skep1";
 /// The names of the interfaces that every node has.
 pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
-/// The MAC address of [`HOST_NAME`]. The eBPF programs contain it, and udev would replace a random one.
+/// The MAC address of [`HOST_NAME`]. It is fixed because the eBPF programs contain it, and because udev would replace a random one.
 pub const HOST_MAC: [u8; 6] = [0x02, 0x73, 0x6b, 0x65, 0x70, 0x30];
 
 /// An interface with its addresses.
@@ -40,7 +40,7 @@ pub struct Link {
     pub addresses: Vec<IpAddr>,
     /// The same addresses as in `addresses`, each with its prefix length.
     pub subnets: Vec<IpNet>,
-    /// Addresses that are local only by a route. Google Cloud adds those of load balancers this way.
+    /// Addresses that are local only because of a local route. Google Cloud adds load balancer addresses this way.
     pub local_routes: Vec<IpAddr>,
     pub layer: LinkLayer,
     /// The index of the bridge of which this interface is a port.

@@ -1,5 +1,4 @@
-//! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode, unless tied to one ingress address.
-//! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has bound.
+//! Finds the published ports that every node serves: TCP and UDP ports in ingress mode, unless tied to one floating IP. `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -36,7 +35,7 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
     }
 }
 
-/// The ports on which every node answers at its own addresses. Ports that are tied to an ingress address are left out.
+/// The ports that every node serves on its own addresses. Ports that are tied to a floating IP are left out.
 pub fn published_ports(items: &Items) -> BTreeSet<Port> {
     let services = items.published.values();
     let ports = services

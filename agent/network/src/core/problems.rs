@@ -1,4 +1,4 @@
-//! Faults of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as `network-problem`.
+//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as `network-problem`.
 
 use skep_model::api::finding::{Finding, Severity};
 

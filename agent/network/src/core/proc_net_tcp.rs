@@ -17,7 +17,7 @@ const CLOSING: u8 = 11;
 /// The sockets of one network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sockets {
-    /// Ports that somebody outside of the container can connect to.
+    /// Ports that accept connections from outside the container.
     pub listening: BTreeSet<u16>,
     /// Incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone
     /// does not count: a client that is gone would keep the task for two minutes (`tcp_orphan_retries`).
@@ -52,7 +52,7 @@ pub fn server_ports(table: &str) -> BTreeSet<u16> {
 struct Line {
     port: u16,
     state: u8,
-    /// Bytes that the other side has not acknowledged. The end of the connection counts as one.
+    /// Bytes that the peer has not acknowledged. A FIN counts as one.
     unacknowledged: u32,
     loopback: bool,
 }
@@ -67,8 +67,7 @@ impl Line {
     }
 }
 
-/// `sl local_address rem_address st tx_queue:rx_queue ...`: addresses are words of the machine's byte order in hexadecimal, other
-/// numbers are not.
+/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only addresses are printed as 32-bit words in host byte order.
 fn line(text: &str) -> Option<Line> {
     let mut words = text.split_ascii_whitespace().skip(1);
     let (address, port) = words.next()?.split_once(':')?;

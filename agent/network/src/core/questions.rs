@@ -16,7 +16,7 @@ struct Limit {
     name: &'static str,
     /// The nft expression that masks a sender's address, so that all senders in a group share one counter.
     mask: &'static str,
-    /// How many UDP queries per second the firewall lets through. The DNS server answers only half as many.
+    /// The UDP queries per second that the firewall accepts. The DNS server responds to only half as many.
     rate: u32,
 }
 

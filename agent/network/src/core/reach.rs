@@ -1,6 +1,4 @@
-//! Tracks this node's connectivity tests to other nodes, and decides which network faults are reported and when. In the code, a *way*
-//! is the path to one other node, either plain or encrypted. `reach/check.rs` tests a single path, and `reach/words.rs` has the
-//! messages. `swarm/src/core/reach.rs` decides which nodes test each other.
+//! Tracks this node's connectivity tests to other nodes, and decides which network faults are reported and when. Each peer has a plain path and possibly an encrypted one. `reach/check.rs` tests a single path, and `reach/words.rs` has the messages. `swarm/src/core/reach.rs` decides which nodes test each other.
 
 pub mod check;
 pub mod dials;
@@ -35,7 +33,7 @@ const NEW: Duration = Duration::from_secs(60);
 const OFTEN: Duration = Duration::from_secs(15);
 const SELDOM: Duration = Duration::from_secs(600);
 
-/// The state of this node's connectivity tests. A *partner* is a node that this node tests. All times share one arbitrary origin.
+/// The state of this node's connectivity tests. All times share one arbitrary origin.
 #[derive(Debug)]
 pub struct Reach {
     own: u32,
@@ -50,18 +48,17 @@ pub struct Reach {
 #[derive(Debug)]
 struct Partner {
     address: IpAddr,
-    /// The size of the largest packet that a container may send between this node and the partner node.
+    /// The size of the largest packet that a container may send between this node and the peer.
     mtu: u32,
-    /// The time at which the partner node first came up; `None` if this node did not see the partner come up.
+    /// When the peer first came up; `None` if this node did not see it come up.
     since: Option<Duration>,
     trouble: PathFault,
-    /// The time at which the partner node fell silent. If the unencrypted path was already broken when the silence began, the field
-    /// `before` holds that fault.
+    /// When the peer fell silent. If the unencrypted path was already broken at that time, `before` holds that failure.
     silent_since: Option<Duration>,
     before: Option<Broken>,
-    /// The test of the unencrypted path to the partner node. `None` if either node runs a version without these tests.
+    /// The test of the unencrypted path to the peer. `None` if either node runs a version without these tests.
     plain: Option<Check>,
-    /// The partner node's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network is encrypted.
+    /// The peer's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network is encrypted.
     tunnel: Option<(IpAddr, Check)>,
 }
 
@@ -78,7 +75,7 @@ pub struct Packet {
 pub type Ways = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl Reach {
-    /// Set `is_new` if this node has just joined the swarm. `numbers` seeds the test numbers, and should differ at each agent start.
+    /// Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids of test runs, and should differ at each agent start.
     pub fn new(own: u32, is_new: bool, numbers: u64) -> Self {
         Self {
             own,
@@ -135,7 +132,7 @@ impl Reach {
         }
     }
 
-    /// Records the findings of the liveness probes: which partner nodes are silent or otherwise faulty.
+    /// Records the results of the liveness probes: which peers are silent or otherwise faulty.
     pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, PathFault>, now: Duration) {
         for (index, partner) in &mut self.partners {
             partner.trouble = troubles.get(index).cloned().unwrap_or_default();
@@ -145,7 +142,7 @@ impl Reach {
                     partner.before = partner.plain.as_ref().and_then(Check::broken);
                 }
                 (None, Some(since)) => {
-                    // After a short silence, the faults found during it are discarded. The partner's agent may just have restarted.
+                    // After a short silence, the faults found during it are discarded. The peer's agent may just have restarted.
                     if now < since + partner.patience(now) {
                         let before = partner.before;
                         partner.plain.iter_mut().for_each(|check| check.forget(before));
@@ -203,7 +200,7 @@ impl Reach {
         self.is_alarmed = is_alarmed;
     }
 
-    /// Handles a received test packet, and returns the answers to send.
+    /// Handles a received test packet, and returns the responses to send.
     pub fn hear(&mut self, test: &Test, now: Duration) -> Vec<Packet> {
         let Some(partner) = self.partners.get_mut(&test.sender) else {
             return Vec::new();
@@ -266,7 +263,7 @@ impl Reach {
         plain.all(Check::is_done)
     }
 
-    /// Returns the index of the partner node with this address. Returns `None` if there is no such node or if it is silent.
+    /// Returns the index of the tested peer with this address. Returns `None` if there is no such peer or if it is silent.
     pub fn answering(&self, address: IpAddr) -> Option<u32> {
         let mut partners = self.partners.iter();
         let found = partners.find(|(_, partner)| partner.address == address);
@@ -304,8 +301,7 @@ impl Partner {
         if is_new { SILENCE_OF_NEW } else { SILENCE }
     }
 
-    /// Adds the faults between this node and the partner to `faults`. `is_mute` means that this node's packets fail to reach some
-    /// nodes. In that case, a partner that sends no tests has probably received nothing from this node either.
+    /// Adds the faults between this node and the peer to `faults`. `is_outbound_broken` means that this node's packets fail to reach some nodes. In that case, a peer that sends no tests has probably received nothing from this node either.
     fn faults(&self, own: u32, index: u32, is_mute: bool, now: Duration, faults: &mut BTreeSet<Fault>) {
         let fault = |kind, is_here| match is_here {
             true => Fault::Way {
@@ -329,7 +325,7 @@ impl Partner {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.broken());
         if let (Some(silence), Some(since)) = (self.trouble.silence, self.silent_since) {
             if now < since + self.patience(now) {
-                // The silence is still short, so failed tests are ignored. The partner's agent may just be restarting.
+                // The silence is still short, so failed tests are ignored. The peer's agent may just be restarting.
                 (plain, tunnel) = (self.before, None);
             } else {
                 faults.insert(fault(Kind::Probes, silence == Silence::Inbound));

@@ -66,7 +66,7 @@ pub struct Bridges {
     pub foreign: BTreeSet<String>,
 }
 
-/// The settings of a twin, which is the local Docker network that stands for an overlay on this node.
+/// The settings of the local Docker network that represents an overlay on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinRecord {
     /// The network's id in the swarm.
@@ -143,7 +143,7 @@ impl Local {
     }
 }
 
-/// The kernel changes that Docker's Join call requires, and the answer to that call.
+/// The kernel changes that Docker's Join call requires, and the response to that call.
 #[derive(Debug, PartialEq, Eq)]
 pub struct JoinPlan {
     /// The network's id in the swarm.
@@ -151,7 +151,7 @@ pub struct JoinPlan {
     pub host_name: String,
     /// The name of the veth end that Docker moves into the container.
     pub container_name: String,
-    /// Whether the answer has a route to [`route_placeholder`].
+    /// Whether the response has a route to [`route_placeholder`].
     pub has_route_placeholder: bool,
     pub address: Ipv4Addr,
     pub has_v6: bool,
@@ -455,9 +455,7 @@ fn default_gateway_v6(twin: &TwinRecord, endpoint: &EndpointRecord) -> Option<Ip
         .filter(|_| endpoint.address_v6.is_some() && !twin.internal)
 }
 
-/// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
-/// default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes,
-/// although IPv6 clients may come in through another network.
+/// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6 default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes, although IPv6 clients may come in through another network.
 fn answer(
     container_name: &str,
     twin: &TwinRecord,

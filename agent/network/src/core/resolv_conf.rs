@@ -43,8 +43,7 @@ fn or_default(values: &[String], default: &[String]) -> Vec<String> {
     if values.is_empty() { default } else { values }.to_vec()
 }
 
-/// Text of the file. `ndots:0` unless the task says otherwise, as Docker writes it on user-defined networks: a
-/// service's bare name is asked as it stands.
+/// Renders the file. Adds `ndots:0` unless the task sets `ndots`, as Docker does on user-defined networks, so that a bare service name is queried without search domains first.
 pub fn resolv_conf(resolver: Ipv4Addr, defaults: &DnsConfig, dns: Option<&DnsConfig>) -> String {
     let dns = dns.unwrap_or(defaults);
     let search = or_default(&dns.search, &defaults.search);

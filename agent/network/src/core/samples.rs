@@ -53,7 +53,7 @@ fn passing() -> String {
     rules::script(&host, &ways, &interfaces) + &rules::script(&host, &ways, &[])
 }
 
-/// Returns the table of a host that passes two ports on to two other hosts: a limited TCP port, and a UDP port that needs addresses.
+/// Returns the table of a host that forwards two ports to two other hosts: a TCP port with an allow list, and a UDP port that needs client addresses.
 pub fn passed_ports() -> HostTable {
     let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
     let limited = PassedPort {

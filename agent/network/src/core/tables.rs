@@ -1,9 +1,7 @@
 //! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into account. Ended and
 //! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
 //!
-//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is
-//! not draining, and is on a live node. If a service has no backend of this kind, it uses its tasks on silent nodes. A node is silent
-//! if its agent is down but its kernel still answers. A backend on this node always has a connected endpoint.
+//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is not draining, and is on a live node. If a service has no backend of this kind, it uses its tasks on silent nodes. A node is silent if its agent is down but its kernel still responds. A backend on this node always has a connected endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,12 +31,12 @@ pub struct Inputs<'a> {
     pub items: &'a Items,
     /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes whose agent does not answer the probes, but whose kernel still answers.
+    /// Nodes whose agent does not respond to probes, but whose kernel still does.
     pub silent: &'a BTreeSet<u32>,
     /// The connected container endpoints on this node, by the Engine's endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
-    /// Ports that another process on this node has bound. The data plane does not answer on these ports.
+    /// Ports that another process on this node has bound. The data plane does not serve these ports.
     pub held: &'a BTreeSet<Port>,
     /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
@@ -140,7 +138,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built
 }
 
-/// Returns a copy of the items for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
+/// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.chooser();

@@ -1,5 +1,4 @@
-//! Adds up the packets that the eBPF programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses.
-//! A dropped packet may go to an address that is unknown in the sender's network. This file then looks up the address in the others.
+//! Aggregates the packets that the eBPF programs report for `skep flows`, and resolves their addresses to services, tasks and nodes. If a dropped packet's destination is unknown in the sender's network, it is looked up in the other networks.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -38,7 +37,7 @@ impl Sums {
         self.0.is_empty()
     }
 
-    /// Returns the sums as flows with names, and resets the sums.
+    /// Returns the totals as flows with names, and resets them.
     pub fn flows(&mut self, items: &Items, locals: &BTreeMap<String, Local>, at: Timestamp) -> Vec<Flow> {
         let names = Names::new(items, locals);
         let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);

@@ -112,7 +112,7 @@ pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32)
         .all(|node| keys(node).any(|(_, key)| sessions.contains(&key)))
 }
 
-/// This node's own key pairs. There is one pair, or two during a replacement.
+/// This node's own key pairs. There is one pair, or two during a rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
     /// The newest pair is last.
@@ -161,7 +161,7 @@ impl Keys {
             .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= LIFE_S)
     }
 
-    /// Begins to replace the key pair. Returns `false` if a replacement is already under way.
+    /// Starts a key rotation. Returns `false` if one is already in progress.
     pub fn renew(&mut self, key: &PrivateKey, now_s: u64) -> bool {
         let [old] = self.pairs.as_slice() else {
             return false;

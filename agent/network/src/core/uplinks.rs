@@ -1,4 +1,4 @@
-//! Finds the uplinks, through which clients reach published ports, and the addresses on which these ports answer.
+//! Finds the uplinks, through which clients reach published ports, and the addresses on which these ports are served.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -39,7 +39,7 @@ pub fn uplinks(
         } else if !addresses.is_empty() {
             kind(snapshot, link)
         } else if is_bridge {
-            // The firewall must know this bridge, because allow lists admit all bridges that are no uplinks.
+            // The firewall must know this bridge, because allow lists admit all bridges that are not uplinks.
             UplinkKind::Unattached
         } else {
             return None;

@@ -3,10 +3,10 @@
 //! - [`home`]: which interface of this node an address belongs on;
 //! - [`announce`]: the packets that announce an address, and when they are sent;
 //! - [`anycast`]: when this node withdraws its BGP routes;
-//! - [`carry`]: which addresses and routes the interfaces must get or lose;
+//! - [`carry`]: which addresses and routes to add or remove;
 //! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
 //! - [`foreign`]: whether packets with another node's source address arrive;
-//! - [`shown`]: the holder of each address, for `skep ingress ls`.
+//! - [`shown`]: the active node of each address, for `skep ingress ls`.
 
 pub mod announce;
 pub mod carry;

@@ -1,5 +1,4 @@
-//! The I/O for ingress addresses. `caretaker.rs` puts addresses on interfaces, and `provider.rs` moves them in clouds. At a takeover,
-//! `sink.rs` sends ARP and updates the kernel's maps. `router.rs` checks the router, and `foreign.rs` tests mode `dsr`.
+//! The I/O for floating IPs. `caretaker.rs` adds addresses to interfaces, and `provider.rs` moves them in clouds. At a takeover, `sink.rs` sends ARP and updates the kernel's maps. `router.rs` checks the router, and `foreign.rs` tests mode `dsr`.
 
 pub mod anycast;
 pub mod caretaker;

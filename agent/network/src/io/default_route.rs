@@ -14,7 +14,7 @@ use crate::core::records::{Local, route_placeholder};
 use crate::io::links::{LinkError, change};
 use crate::io::{namespace, sandbox};
 
-/// Higher than the kernel's default of 1024, so that a default route of the task itself wins. Each endpoint adds its interface index.
+/// The base metric, to which each endpoint adds its interface index. It is above the kernel's default of 1024, so that the task's own default route wins.
 const METRIC: u32 = 1 << 20;
 
 /// Returns `false` if the namespace or the placeholder does not exist.

@@ -1,7 +1,6 @@
-//! Makes, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`network/driver.rs`).
+//! Creates, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`network/driver.rs`).
 //!
-//! Every answer has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd repeats a call that is not
-//! answered in time, so every call must be idempotent.
+//! Every response has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd retries a call that times out, so every call must be idempotent.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

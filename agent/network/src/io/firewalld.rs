@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::core::links::NAME_PREFIX;
 use crate::io::tool::ToolError;
 
-/// This deadline is long because firewalld answers nobody while it reloads its rules.
+/// The timeout is long because firewalld does not respond while it reloads its rules.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// Both paths exist on every host where firewalld runs.
 const NEEDS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];

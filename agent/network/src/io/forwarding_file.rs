@@ -1,4 +1,4 @@
-//! Stores this host's table of passed ports. The file lies in the folder `network`, which stays when the node leaves its swarm.
+//! Stores this host's table of forwarded ports. The file is in the directory `network`, which is kept when the node leaves its swarm.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ impl PassingFile {
         self.0.exists()
     }
 
-    /// Returns `None` if this host takes part in no move.
+    /// Returns `None` if this host takes part in no migration.
     ///
     /// # Errors
     /// When the file is damaged.
@@ -36,7 +36,7 @@ impl PassingFile {
     /// The table is on the disk when this returns.
     ///
     /// # Errors
-    /// The old table stays.
+    /// When the file cannot be written. The old table then stays.
     pub fn save(&self, host: &HostTable) -> Result<(), FileError> {
         let operation = "write the table of passed ports";
         let bytes = serde_json::to_vec(host).on_file(operation, &self.0)?;

@@ -48,7 +48,7 @@ pub struct HostPorts {
     reserved: BTreeMap<PortRecord, Reservation>,
 }
 
-/// What a container asks for, and what it must avoid.
+/// The ports that a container requests, and the ports that it must avoid.
 pub struct PortRequest<'a> {
     pub container: Ipv4Addr,
     pub bindings: &'a [PortBinding],
@@ -227,7 +227,7 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Uses Docker's wording. The reconciler takes the capitalized form for a conflict of IP addresses, and would retry silently.
+/// Formats a bind error in Docker's wording. It must be lower case: the task reconciler treats the capitalized form as an IP address conflict, and would retry silently.
 fn describe(record: &PortRecord, error: &io::Error) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);

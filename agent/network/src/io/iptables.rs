@@ -52,7 +52,7 @@ pub async fn ensure() -> Result<bool, ToolError> {
 /// When ip6tables is missing or refuses.
 pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
     let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
-    // The rule would load br_netfilter, and so start the filtering of bridged IPv4.
+    // The rule is added only if br_netfilter is loaded. Otherwise it would load the module, which also starts filtering bridged IPv4.
     if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
         let rule = bridged_rule();
         if !has(IPV6, Chain::Forward, &rule).await? {
@@ -111,7 +111,7 @@ pub async fn remove() -> Result<(), ToolError> {
     Ok(())
 }
 
-/// Puts the rule that accepts passed connections at the top of DOCKER-USER or FORWARD, if packets can be stopped there.
+/// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain may block packets.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -138,7 +138,7 @@ pub async fn let_passed_through() -> Result<(), ToolError> {
     )
 }
 
-/// Removes the rule that accepts passed connections.
+/// Removes the rule that accepts forwarded connections.
 ///
 /// # Errors
 /// When iptables refuses.

@@ -1,5 +1,4 @@
-//! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device
-//! fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
+//! Creates and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
 mod ingress_ipv6;
 mod ipv6_routes;
@@ -95,7 +94,7 @@ impl Links {
     /// Opens an rtnetlink connection. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// When the socket cannot be opened.
     pub fn open() -> Result<Self, LinkError> {
         let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
         tokio::spawn(connection);
@@ -108,7 +107,7 @@ impl Links {
     /// Returns a counter that grows whenever a link, address or route changes. Counting stops when the receiver is dropped.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// When the socket cannot be opened.
     pub fn watch() -> Result<watch::Receiver<u64>, LinkError> {
         let (changes, receiver) = watch::channel(0);
         let mut messages = subscribe()?;
@@ -122,7 +121,7 @@ impl Links {
                         match subscribe() {
                             Ok(again) => messages = again,
                             Err(error) => {
-                                tracing::warn!(error = %chain(&error), "changes of interfaces go unseen")
+                                tracing::warn!(error = %chain(&error), "cannot subscribe to interface changes")
                             }
                         }
                         changes.send_modify(|count| *count += 1);
@@ -136,7 +135,7 @@ impl Links {
     /// Lists all interfaces with their addresses, and the routes that matter to Skep.
     ///
     /// # Errors
-    /// When the kernel does not list them.
+    /// When a netlink dump fails.
     pub async fn snapshot(&self) -> Result<Snapshot, LinkError> {
         let mut subnets = self.subnets().await?;
         let messages = self.interfaces().await?;
@@ -221,8 +220,7 @@ impl Links {
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
-    /// Makes those of the node's own interfaces that are missing. They are the VXLAN devices and one veth pair. The veth pair also
-    /// gets the resolver's address.
+    /// Creates the node's own interfaces if they are missing: the VXLAN devices and one veth pair. The veth pair also gets the resolver's address.
     ///
     /// # Errors
     /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not undone.
@@ -326,7 +324,7 @@ impl Links {
     /// address, a route and Skep's interface group. The container end stays down, so that Docker can move it.
     ///
     /// # Errors
-    /// When the kernel refuses a change. A half-made pair is removed by the next attempt or by [`Links::remove`].
+    /// When the kernel refuses a change. A partly configured pair is removed by the next attempt or by [`Links::remove`].
     pub async fn plug(
         &self,
         host_name: &str,
@@ -367,7 +365,7 @@ impl Links {
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }
 
-    /// The index of an interface that was just made.
+    /// The index of an interface that was just created.
     async fn index_of(&self, name: &str) -> Result<u32, LinkError> {
         let link = self.named(name).await?;
         Ok(link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index)

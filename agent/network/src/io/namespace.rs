@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 pub struct Namespace {
     path: PathBuf,
     file: File,
-    /// Whether the namespace was just made, and so is still empty.
+    /// Whether the namespace was just created, and so is still empty.
     pub is_new: bool,
 }
 
@@ -44,7 +44,7 @@ impl Namespace {
         self.file.as_raw_fd()
     }
 
-    /// Runs `work` on a thread inside the namespace. `work` may make tokio sockets.
+    /// Runs `work` on a thread inside the namespace. `work` may create tokio sockets.
     ///
     /// # Errors
     /// When the thread cannot enter the namespace.
@@ -66,7 +66,7 @@ impl Namespace {
 /// Whether a namespace is mounted at `path`.
 ///
 /// # Errors
-/// When the path cannot be looked at.
+/// When the path cannot be inspected.
 pub fn is_there(path: &Path) -> io::Result<bool> {
     match File::open(path) {
         Ok(file) => Ok(fstatfs(file)?.filesystem_type() == NSFS_MAGIC),

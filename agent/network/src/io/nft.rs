@@ -34,7 +34,7 @@ pub async fn exists() -> Result<bool, ToolError> {
     has_chain(["inet", TABLE, "skep_postrouting"]).await
 }
 
-/// Whether the table of passed ports exists.
+/// Whether the port forwarding table exists.
 ///
 /// # Errors
 /// When nft is not installed.
@@ -42,7 +42,7 @@ pub async fn has_passing() -> Result<bool, ToolError> {
     has_chain(["ip", forwarding::rules::TABLE, "skep_signs"]).await
 }
 
-/// Replaces or removes the table of passed ports.
+/// Replaces or removes the port forwarding table.
 ///
 /// # Errors
 /// When nft is missing or refuses the script. The old table then stays in force.
@@ -118,7 +118,7 @@ async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result
     finish("nft", operation, nft, input).await
 }
 
-/// Runs `command` with `input` and a deadline. Errors name the program as `tool`.
+/// Runs `command` with `input` on its stdin, under a timeout. Errors name the program as `tool`.
 pub(super) async fn finish(
     tool: &'static str,
     operation: &'static str,

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The limits count for all ports together. UDP has its own, because forged datagrams must not evict TCP connections.
+/// The limits apply to all ports together. UDP has separate limits, because spoofed datagrams must not evict TCP connections.
 const TCP_CONNECTIONS: Limits = Limits {
     in_all: 16_384,
     of_one: 4096,
@@ -30,7 +30,7 @@ const UDP_FLOWS: Limits = Limits {
     grace: Duration::ZERO,
 };
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Datagrams of a flow that wait to be sent. Further ones are dropped.
+/// The maximum number of queued datagrams per flow. Further ones are dropped.
 const UDP_QUEUE: usize = 64;
 const MAX_DATAGRAM: usize = 65_535;
 
@@ -178,7 +178,7 @@ async fn proxy_udp(
     }
 }
 
-/// Holds no buffer while it waits, because a container may publish thousands of ports.
+/// Receives a datagram. No buffer is allocated while waiting, because a container may publish thousands of ports.
 async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     socket.peek_sender().await?;
     let mut datagram = Vec::with_capacity(MAX_DATAGRAM);

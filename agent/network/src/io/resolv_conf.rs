@@ -47,7 +47,7 @@ pub fn defaults() -> Result<DnsConfig, FileError> {
     Ok(resolv_conf::defaults(&text(PATH)?, &daemon_json()?))
 }
 
-/// The text of Docker's settings. Empty if there is no file.
+/// The contents of Docker's `daemon.json`. Empty if there is no file.
 ///
 /// # Errors
 /// When the file is there and cannot be read.

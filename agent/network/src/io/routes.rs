@@ -1,12 +1,11 @@
-//! Runs `ip` to change the routing rules for replies to passed connections. `network/core/passing/rules.rs` has the commands.
+//! Runs `ip` to change the routing rules for replies to forwarded connections. `network/core/passing/rules.rs` has the commands.
 
 use tokio::process::Command;
 
 use crate::io::nft::finish;
 use crate::io::tool::ToolError;
 
-/// Runs all `commands`, also after one that the kernel refuses. Refusals are normal: a rule exists already, or a host is not in this
-/// host's network. Other hosts test the result, and pass no client's address to a host that cannot route the replies.
+/// Runs all `commands`, even if the kernel refuses some. That is normal: a rule may already exist, or a host may be outside this host's network. Other hosts test the result, and do not forward client addresses to a host that cannot route the replies.
 ///
 /// # Errors
 /// When `ip` cannot be run.

@@ -30,7 +30,7 @@ pub fn is_there(namespace: &Path) -> bool {
     match namespace::is_there(namespace) {
         Ok(there) => there,
         Err(error) => {
-            tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "look at a container's namespace");
+            tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "cannot inspect a container's namespace");
             false
         }
     }
@@ -57,7 +57,7 @@ pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
 /// Removes the redirection, so that Docker's resolver answers the container again.
 ///
 /// # Errors
-/// When the rules cannot be applied in the namespace. It is no error if the container has ended meanwhile.
+/// When the rules cannot be applied in the namespace. It is not an error if the container has exited meanwhile.
 pub async fn release_names(namespace: &Path) -> Result<(), SandboxError> {
     match release(namespace).await {
         Err(_) if !is_there(namespace) => Ok(()),
@@ -66,7 +66,7 @@ pub async fn release_names(namespace: &Path) -> Result<(), SandboxError> {
 }
 
 async fn release(namespace: &Path) -> Result<(), SandboxError> {
-    Ok(nft::apply_inside(namespace, "let go of a container's names", no_names_table()).await?)
+    Ok(nft::apply_inside(namespace, "remove a container's DNS redirect", no_names_table()).await?)
 }
 
 /// Returns those of `ports` for which the container has an IPv4 socket, but no IPv6 socket.

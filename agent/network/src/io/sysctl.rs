@@ -24,7 +24,7 @@ pub fn container_facing(interface: &str) -> Result<(), FileError> {
     write_ipv4(interface, "forwarding", "1")
 }
 
-/// Turns IPv6 off for an interface. A kernel without IPv6 is fine.
+/// Turns IPv6 off for an interface. Does nothing on a kernel without IPv6.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -108,7 +108,7 @@ pub fn is_forwarding_ipv6() -> bool {
     has_value(&Path::new(IPV6).join("all/forwarding"), "1")
 }
 
-/// Returns the settings folders of the interfaces that accept router advertisements only while IPv6 forwarding is off.
+/// Returns the sysctl directories of the interfaces that accept router advertisements only while IPv6 forwarding is off.
 ///
 /// # Errors
 /// When the interfaces cannot be listed.

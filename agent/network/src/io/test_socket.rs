@@ -14,7 +14,7 @@ use crate::core::reach::frame::Way;
 use crate::io::namespace::Namespace;
 use crate::io::readable::readable;
 
-/// The buffer is large, because a manager of a large swarm gets many answers at once.
+/// The buffer is large, because a manager of a large swarm gets many responses at once.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ impl TestSocket {
     /// `address` is this node's address for packets between nodes. `port` is the UDP port that tests are sent to.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// When a socket cannot be opened.
     pub fn open(address: IpAddr, port: u16, namespace: &Namespace) -> Result<Self, TestSocketError> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         Ok(Self {

@@ -1,5 +1,4 @@
-//! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process
-//! serves each device. A process that does not answer for too long is replaced.
+//! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process serves each device. A process that stays unresponsive is replaced.
 //!
 //! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's namespace.
 
@@ -21,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use crate::io::links::{LinkError, Links};
 use crate::io::namespace::Namespace;
 
-/// The time limit for creating a device. It covers two waits: until the device's name is free, and until the device first answers.
+/// The timeout for creating a device. It covers two waits: until the device's name is free, and until the device first responds.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
-/// A `skep tunnel` process that does not answer for this long is replaced.
+/// A `skep tunnel` process that does not respond for this long is replaced.
 const SILENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -43,10 +42,10 @@ pub enum TunnelError {
     Link(#[from] LinkError),
 }
 
-/// The namespace, folder and node address that the WireGuard devices use.
+/// The namespace, directory and node address that the WireGuard devices use.
 pub struct Site {
     pub namespace: Arc<Namespace>,
-    /// The folder for the control sockets of `skep tunnel` processes.
+    /// The directory for the control sockets of `skep tunnel` processes.
     pub run_dir: PathBuf,
     /// This node's address for packets between nodes.
     pub address: IpAddr,
@@ -64,7 +63,7 @@ enum Way {
         node: Links,
     },
     Processes {
-        /// The time of the last answer from any `skep tunnel` process.
+        /// The time of the last response from any `skep tunnel` process.
         heard: Instant,
         died: Arc<Notify>,
     },
@@ -106,7 +105,7 @@ impl Devices {
     /// Returns the state of the WireGuard device in this slot, or `None` if there is no device.
     ///
     /// # Errors
-    /// When the device does not answer.
+    /// When the device does not respond.
     pub async fn get(&mut self, site: &Site, slot: u32) -> Result<Option<Seen>, TunnelError> {
         match &mut self.way {
             Way::Kernel { .. } => match site.namespace.run(|| kernel::get(&name(slot)))? {
@@ -246,7 +245,7 @@ async fn end(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
 /// Stops all `skep tunnel` processes when the node leaves its swarm or gets a new namespace. Kernel devices vanish with the namespace.
 ///
 /// # Errors
-/// When a process cannot be ended.
+/// When a process cannot be stopped.
 pub async fn end_all(run_dir: &Path) -> Result<(), TunnelError> {
     end(run_dir, 0).await?;
     end(run_dir, 1).await

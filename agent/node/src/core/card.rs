@@ -1,5 +1,4 @@
-//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same network card,
-//! so that private traffic never leaves through a public card or a VPN. `daemon/moved.rs` makes the change.
+//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same NIC, so that private traffic never leaves through a public NIC or a VPN. `daemon/moved.rs` makes the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,24 +6,24 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use skep_network::core::links::{Link, Snapshot};
 
-/// A network card as it was when it had one of this node's addresses.
+/// A NIC as it was when it had one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
     pub name: String,
-    /// Empty if the card has no hardware address, as with a VPN.
+    /// Empty if the NIC has no hardware address, as with a VPN.
     pub mac: Vec<u8>,
-    /// The card's other addresses. They do not count as a replacement.
+    /// The NIC's other addresses. They do not count as a replacement.
     pub beside: Vec<IpAddr>,
 }
 
-/// By address of this node: the card that has it, or had it last.
+/// Maps each address of this node to the NIC that has it, or had it last.
 pub type Cards = BTreeMap<IpAddr, Card>;
 
-/// What became of an address.
+/// What happened to an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     Stays(Card),
-    /// The same card has one new address in its place.
+    /// The same NIC has exactly one new address instead.
     Follows(IpAddr),
     /// The address is gone, and there is no clear replacement.
     Gone,
@@ -40,8 +39,7 @@ impl Card {
         }
     }
 
-    /// Neither the name nor the hardware address alone identifies a card: cards are renamed, and a VLAN has the hardware address of its
-    /// card.
+    /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its parent's hardware address.
     pub fn is_same(&self, other: &Card) -> bool {
         (&self.name, &self.mac) == (&other.name, &other.mac)
     }
@@ -60,7 +58,7 @@ pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
         .filter(|link| link.up && card.is_same(&Card::of(link, address)));
     let mut next = links.flat_map(|link| &link.addresses).filter(|next| {
         let is_useful = match next {
-            // A card gives itself a link-local address while no DHCP server answers.
+            // A NIC assigns itself a link-local address while no DHCP server responds.
             IpAddr::V4(v4) => !v4.is_link_local(),
             IpAddr::V6(v6) => !v6.is_unicast_link_local(),
         };
@@ -72,9 +70,7 @@ pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
     }
 }
 
-/// Returns the cards to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled`
-/// addresses, the card's list of other addresses is not updated: an address that was added later may be the replacement, because some
-/// hosts have both for a while.
+/// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that was added later may be the replacement, because some hosts have both for a while.
 pub fn learn(
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
@@ -129,7 +125,7 @@ mod tests {
         }
     }
 
-    /// What becomes of 10.0.0.5 on the private card, when the node looks like this later.
+    /// Returns what happens to 10.0.0.5 on the private interface when the node later has these links.
     fn later(links: Vec<Link>) -> Fate {
         let own = ip("10.0.0.5");
         let before = node(vec![
@@ -173,11 +169,11 @@ mod tests {
             later(vec![link(2, "public", &["203.0.113.5", "203.0.113.6"]), vpn()]),
             Fate::Gone
         );
-        // The names were swapped, or the private card's place taken.
+        // The names were swapped, or another interface replaced the private one.
         assert_eq!(later(vec![link(2, "private", &["203.0.113.5"])]), Fate::Gone);
-        // A VLAN on the same card.
+        // A VLAN on the same interface.
         assert_eq!(later(vec![link(1, "private.7", &["10.7.0.1"])]), Fate::Gone);
-        // The address itself may move to another card.
+        // The address itself may move to another interface.
         assert!(matches!(
             later(vec![link(4, "bond0", &["10.0.0.5"])]),
             Fate::Stays(_)

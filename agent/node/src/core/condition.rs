@@ -1,5 +1,4 @@
-//! Holds the facts that a node has found about itself, and the list of its problems. Together they form the node's *condition*.
-//! [`Condition::hello`] turns the condition into the greeting message for the managers.
+//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
 //!
 //! To report a new kind of problem, add a [`Part`] here and call `View::set_problem` where the problem is found.
 
@@ -9,7 +8,7 @@ use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::finding::Finding;
 use skep_model::{NodeDescription, ProviderReport, TunnelKey};
 
-/// A part of the node that can have problems. `Status.Message` in `docker node inspect` names the problems in this order.
+/// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the problems in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     /// The state directory cannot be written.
@@ -20,24 +19,24 @@ pub enum Part {
     Engine,
     /// The network is up, but its containers do not reach those of other nodes.
     Outage,
-    /// The manager that this node had does not start again.
+    /// This node's manager fails to restart.
     Role,
-    /// Nobody can read the metrics, though the swarm wants them.
+    /// Metrics are enabled, but cannot be served.
     Metrics,
     /// This node's manager has lost data.
     ManagerData,
     /// This node's manager has stopped.
     Manager,
-    /// The last pass over the network could not do everything.
+    /// The last network reconciliation failed in part.
     Network,
-    /// The tests between this node and others found faults.
+    /// The connectivity tests between this node and others failed.
     Reach,
     /// The routes for BGP cannot be updated.
     Anycast,
 }
 
 impl Part {
-    /// Whether the node gets no new tasks while this part has a problem.
+    /// Whether the node gets no new tasks while this component has a problem.
     fn keeps_tasks_away(self) -> bool {
         matches!(
             self,
@@ -45,8 +44,7 @@ impl Part {
         )
     }
 
-    /// The name and the remedy that `skep status` and `skep doctor` show with a problem. `None`: `daemon/findings.rs` chooses the
-    /// words, because they depend on further facts.
+    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. `None`: `daemon/findings.rs` chooses them, because they depend on further facts.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
             Part::Metrics => Some((
@@ -65,32 +63,32 @@ impl Part {
 /// The facts and problems that the agent has found on this node. The Docker Engine's description is not included.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
-    /// Has no empty lists and no empty texts.
+    /// Invariant: contains no empty lists and no empty texts.
     problems: BTreeMap<Part, Vec<String>>,
     /// Networks that this node has besides the swarm's, as CIDR texts.
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
-    /// Whether packets with another node's source address arrive here, as a [`skep_model::Dsr`] and in words.
+    /// Whether packets with another node's source address arrive here, as a [`skep_swarm::model::Dsr`] and as text.
     pub dsr: (i32, String),
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
     pub mtu: u32,
     pub tunnel_keys: Vec<TunnelKey>,
     /// `None` without an ingress hook.
     pub provider: Option<ProviderReport>,
-    /// Indexes of the nodes with which overlay networks do not work; `None` until all were tested.
+    /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub cut: Option<BTreeSet<u32>>,
 }
 
 impl Condition {
-    /// Replaces the problems of one part. An empty text is no problem.
+    /// Replaces the problems of one component. Empty texts are ignored.
     pub fn set_problems(&mut self, part: Part, texts: impl IntoIterator<Item = String>) {
         let texts = texts.into_iter().filter(|text| !text.is_empty());
         self.problems.insert(part, texts.collect());
         self.problems.retain(|_, texts| !texts.is_empty());
     }
 
-    /// The first problem of a part.
+    /// The first problem of a component.
     pub fn problem(&self, part: Part) -> Option<&String> {
         self.problems.get(&part)?.first()
     }
@@ -107,8 +105,7 @@ impl Condition {
         self.problems().filter_map(finding)
     }
 
-    /// The node's greeting. `fixed` holds the fields that never change in a membership. Without the `engine`'s description the
-    /// greeting has no description at all, and the managers keep the one they have.
+    /// Builds the node status. `fixed` holds the fields that never change in a membership. Without `engine`, the status has no description at all, and the managers keep the one they have.
     pub fn hello(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut said = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);

@@ -1,5 +1,4 @@
-//! Builds `/etc/hosts` for tasks with a port in the routing mesh. Docker would list the task's host name with its ingress address,
-//! because it takes Skep's ingress network for an ordinary one. Other tasks cannot reach that address, so Swarm leaves it out.
+//! Builds `/etc/hosts` for tasks with a port in the routing mesh. Docker would list the task's host name with its address on the ingress network, because it treats Skep's ingress network as an ordinary one. Other tasks cannot reach that address, so Swarm omits it.
 
 use std::net::IpAddr;
 

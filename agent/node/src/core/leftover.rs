@@ -9,8 +9,7 @@ use skep_model::desired::Desired;
 
 use super::plan::Observed;
 
-/// Returns the tasks in `made` whose container has ended or will never start. Until the managers have been heard, an unknown task may
-/// belong to an earlier session.
+/// Returns the tasks in `made` whose container has ended or will never start. Until the managers have sent a complete set, an unknown task may belong to an earlier session, and is not returned.
 pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed) -> Vec<String> {
     let tasks = &desired.items.tasks;
     let is_needed = |id: &String| {
@@ -42,7 +41,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a task's files are left over. `known` has its desired and its observed state, and `phase` is that of its container.
+    /// Returns whether a task's files are stale. `known` has the task's desired and observed state, and `phase` is its container's phase.
     fn is_left(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
         let mut items = Items::default();
         if let Some((desired_state, observed_state)) = known {

@@ -6,7 +6,7 @@
 
 use skep_docker::core::container::{Container, Phase};
 
-/// Whether the row of the list tells something new about the container.
+/// Whether the list entry differs from the known state, so that the container must be inspected.
 pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
     match (known.map(|known| (&known.phase, known.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
@@ -22,7 +22,7 @@ pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
 pub fn without_inspection(known: Option<&Container>, row: Container) -> Container {
     let Some(known) = known else { return row };
     match (&known.phase, &row.phase) {
-        // The event of a container's end comes before the list shows the end.
+        // A container's exit event arrives before the list shows the exit.
         (Phase::Exited { .. }, _) => known.clone(),
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: known.phase.clone(),

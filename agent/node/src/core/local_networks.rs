@@ -6,7 +6,7 @@ use skep_model::Items;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::address::{is_exact, overlap, overlap_text};
 
-/// A router may have a million routes; the managers are told only this many networks, the largest ones.
+/// A router may have a million routes, so only the largest networks are reported to the managers.
 const MOST: usize = 200;
 
 /// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.

@@ -13,10 +13,10 @@ use skep_model::{ContainerStatus, PublishMode, TaskItem, TaskState, TaskStatus, 
 use skep_orchestrator::gateway;
 use skep_orchestrator::network::ports::fill_dynamic;
 
-/// Milliseconds of a clock that only rises.
+/// Milliseconds on a monotonic clock.
 pub type Millis = u64;
 
-/// How long a stop signal waits for other nodes to take the task out of their tables.
+/// Max time that the stop signal is delayed while other nodes remove the task from their tables.
 pub const WITHDRAW_DEADLINE_MS: Millis = 2000;
 
 /// How long the node waits for a task to open its port before the task counts as running anyway.
@@ -25,9 +25,9 @@ pub const LISTEN_DEADLINE_MS: Millis = 5000;
 /// The containers that exist, and what this node remembers about its own actions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
-    /// By container id. The list is complete, because the Engine has answered.
+    /// By container id. The list is complete: it comes from a successful Engine response.
     pub containers: BTreeMap<String, Container>,
-    /// What this node last said of its tasks.
+    /// The last status that this node reported for each task.
     pub statuses: BTreeMap<String, TaskStatus>,
     /// When each task was first withdrawn: its desired state rose above RUNNING, or its assignment disappeared.
     pub withdrawn: BTreeMap<String, Millis>,
@@ -35,13 +35,13 @@ pub struct Observed {
     pub drained: BTreeSet<String>,
     /// Tasks that listen, or that have passed [`LISTEN_DEADLINE_MS`].
     pub listening: BTreeSet<String>,
-    /// Ids of the networks that containers of the gateway were connected to last.
+    /// Ids of the networks that each gateway container was last connected to.
     pub connected: BTreeMap<String, BTreeSet<String>>,
     /// Tasks with an action in flight.
     pub busy: BTreeSet<String>,
     /// Tasks whose container is being inspected: `containers` may be out of date for them.
     pub inspected: BTreeSet<String>,
-    /// The earliest time of the next try, for tasks whose last action got no answer from the Engine.
+    /// Earliest retry time for tasks whose last action got no response from the Engine.
     pub retry_at: BTreeMap<String, Millis>,
 }
 
@@ -52,7 +52,7 @@ pub enum Action {
         task_id: String,
         status: TaskStatus,
     },
-    /// Fetch the image if it is missing, make the networks exist, create the container.
+    /// Pull the image if it is missing, create missing networks, then create the container.
     Create {
         task_id: String,
     },
@@ -70,7 +70,7 @@ pub enum Action {
         task_id: String,
         pid: i64,
     },
-    /// Wait until the task has no connection any more, or until the time limit.
+    /// Wait until the task has no open connections, or until the drain timeout.
     Drain {
         task_id: String,
         pid: i64,
@@ -81,7 +81,7 @@ pub enum Action {
         task_id: String,
         container_id: String,
     },
-    /// Remove a container that does not run, with what belongs to it.
+    /// Remove a stopped container and its resources.
     Remove {
         task_id: String,
         container_id: String,
@@ -103,7 +103,7 @@ impl Action {
     }
 }
 
-/// The next actions, and when to look again if nothing happens before.
+/// The next actions, and when to plan again if no event arrives earlier.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub actions: Vec<Action>,
@@ -150,12 +150,12 @@ impl Observed {
         true
     }
 
-    /// Whether a call to the Engine about this task is under way.
+    /// Whether an Engine call for this task is in flight.
     pub fn awaits_engine(&self, task_id: &str) -> bool {
         self.busy.contains(task_id) || self.inspected.contains(task_id)
     }
 
-    /// The greater of what this node said and what the managers know.
+    /// The later of the state that this node reported and the state that the managers have.
     pub fn state_of(&self, task: &TaskItem) -> i32 {
         let said = self.statuses.get(&task.id).map_or(0, |s| s.state);
         said.max(task.observed_state)

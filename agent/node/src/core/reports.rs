@@ -1,16 +1,15 @@
-//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when there is a new
-//! detail, such as an obstacle to starting or a failed health check. `core/plan.rs` derives the states.
+//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when there is a new detail, such as a start error or a failed health check. `core/plan.rs` derives the states.
 
 use std::collections::BTreeMap;
 
 use skep_model::{Items, TaskReport, TaskState, TaskStatus};
 
-/// What the managers were told in one session, by task id.
+/// The statuses sent to the managers in the current session, by task id.
 #[derive(Debug, Default)]
 pub struct Reported(BTreeMap<String, TaskStatus>);
 
 impl Reported {
-    /// The reports that the managers lack. They count as sent from now on.
+    /// Returns the reports that the managers do not have yet, and marks them as sent.
     pub fn take_due(&mut self, items: &Items, statuses: &BTreeMap<String, TaskStatus>) -> Vec<TaskReport> {
         self.0.retain(|id, _| items.tasks.contains_key(id));
         let mut reports = Vec::new();
@@ -27,7 +26,7 @@ impl Reported {
         reports
     }
 
-    /// Forgets the reports that the managers' items do not show yet, so that these reports are due again.
+    /// Forgets the reports that the assignments do not reflect yet, so that they are sent again.
     pub fn forget_unconfirmed(&mut self, items: &Items) {
         let observed = |id: &String| items.tasks.get(id).map(|task| task.observed_state);
         self.0.retain(|id, sent| observed(id) >= Some(sent.state));

@@ -10,19 +10,19 @@ use skep_model::{CertNames, SwarmItem};
 pub struct Own {
     /// The Raft id that the certificate names; 0 for a worker.
     pub certified: u64,
-    /// SHA-256 of the PEM of the roots it trusts.
+    /// SHA-256 of the PEM of the root CAs that this node trusts.
     pub trust_digest: Vec<u8>,
     /// The certificate is due for renewal.
     pub due: bool,
     /// The Raft id of the running manager.
     pub raft_id: Option<u64>,
-    /// The running manager is a Raft member, and the others look for it at its own address.
+    /// The running manager is a Raft member, and its peers have its current address.
     pub member: bool,
-    /// Raft id of the manager that this node had when its agent ended, until it is started again.
+    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
     pub stored: Option<u64>,
     /// Starting the manager has just failed, so another step may have to come first.
     pub is_refused: bool,
-    /// The running manager stopped because its disk took no writes, and now there is room again.
+    /// The manager stopped because disk writes failed, and the disk now has space again.
     pub is_stranded: bool,
 }
 
@@ -30,21 +30,20 @@ pub struct Own {
 pub enum Step {
     /// Get a new certificate, which carries the role and the roots.
     Renew,
-    /// End the manager, so that it starts again from what its disk has.
+    /// Stop the manager, so that it restarts from its state on disk.
     Restart,
     /// Start the manager with this Raft id.
     Start(u64),
     /// Ask the leader to add this manager to Raft, or to update its address.
     Enter,
-    /// End the manager.
+    /// Stop the manager.
     Stop,
     Rest,
 }
 
-/// The next step towards what the managers say. `told` is absent before they said anything.
+/// Returns the next step towards the role that the managers assigned. `assigned` is `None` until they have sent one.
 ///
-/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node is told after it has
-/// been removed from Raft. It then gets a worker's certificate, and ends the manager.
+/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node learns of its demotion after it has been removed from Raft. It then gets a worker's certificate, and stops the manager.
 ///
 /// A node that was a manager before its restart starts that manager first, because the others may be waiting for its vote.
 pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
@@ -62,7 +61,7 @@ pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
     }
     match (raft_id, own.raft_id.or(own.stored)) {
         (Some(0), Some(_)) => Step::Stop,
-        // A manager of an earlier promotion.
+        // The running manager is left over from an earlier promotion.
         (Some(id), Some(running)) if id != running => Step::Stop,
         (Some(id), None) if id != 0 => Step::Start(id),
         (_, Some(id)) if own.stored.is_some() => Step::Start(id),
@@ -71,7 +70,7 @@ pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
     }
 }
 
-/// How long a certificate is used before it is renewed: 50 to 80 % of its life, chosen by `chance` (0 to 1).
+/// How long a certificate is used before it is renewed: 50 to 80 % of its lifetime, chosen by `jitter` (0 to 1).
 pub fn term(names: &CertNames, chance: f64) -> Duration {
     let life = u64::try_from(names.not_after.saturating_sub(names.issued)).unwrap_or(0);
     Duration::from_secs(life).mul_f64(0.5 + 0.3 * chance.clamp(0.0, 1.0))
@@ -169,7 +168,7 @@ mod tests {
         own.is_refused = true;
         assert_eq!(next(&own, None), Step::Start(4));
         assert_eq!(next(&own, Some(&told(4))), Step::Start(4));
-        // Demoted while it was away.
+        // The manager was demoted while it was down.
         assert_eq!(next(&own, Some(&told(0))), Step::Renew);
         own.certified = 0;
         assert_eq!(next(&own, Some(&told(0))), Step::Stop);

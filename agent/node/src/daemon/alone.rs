@@ -16,7 +16,7 @@ use crate::common::View;
 use crate::member::Start;
 
 impl Daemon {
-    /// Containers and forwarding go on meanwhile. On an error the membership is taken up again as it is stored.
+    /// Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
     pub(super) async fn go_on_alone(&self, request: InitRequest, mut slot: Slot) -> Result<String, ApiError> {
         if let Some(member) = slot.as_ref()
             && let Some(address) = led_by(member.view()).await
@@ -77,9 +77,9 @@ impl Daemon {
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = trust::roster(&running.manager.state().borrow());
         let mut start = restart::start(facts, identity, Some(running), lock, desired);
-        // The ledger may come from a swarm that went on without this manager. The node would then distrust its own manager.
+        // The cached assignments may come from a swarm that continued without this manager. The node would then distrust its own manager.
         start.managers.roster = roster;
-        // A ledger that was lost does not have the address.
+        // If the assignment cache was lost, it does not have the address.
         start.data_path_address = own.data_path.to_string();
         Ok(start)
     }
@@ -89,7 +89,7 @@ impl Daemon {
 async fn led_by(view: &View) -> Option<String> {
     match view.manager() {
         Some(manager) => manager.led_elsewhere().await,
-        // A worker that was a manager before the swarm went on without it.
+        // This worker was a manager before the swarm continued without it.
         None => view.link.borrow().manager.clone(),
     }
 }

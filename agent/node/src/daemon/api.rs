@@ -145,7 +145,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn twins(&self) -> Arc<BTreeMap<String, String>> {
-        // The driver knows the twins before the network is up.
+        // The driver knows the local networks before the overlay is up.
         let twins = self.view().map(|_| self.common.driver.twins().borrow().clone());
         twins.unwrap_or_default()
     }

@@ -16,7 +16,7 @@ use super::errors::{client, control, error};
 use crate::common::View;
 use crate::core::condition::{Condition, Part};
 
-/// How long the assignments may take to bring what was granted.
+/// Max wait for a committed change to reach this node's assignments or data plane.
 const FOLLOW: Duration = Duration::from_secs(10);
 /// How long a node's network may take to come up on a slow or overloaded machine.
 const NETWORK_START: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ pub async fn attach(
     }
 }
 
-/// Waits until this node knows the reservation, then makes the network exist.
+/// Waits until the reservation is in this node's assignments, then creates the local network if it is missing.
 async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String), ApiError> {
     let known = view.until(&view.desired, |desired| {
         desired.items.attachments.contains_key(id)
@@ -105,7 +105,7 @@ async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String)
     Ok((addresses(&attachment.network.addresses), item.clone(), engine_id))
 }
 
-/// Right after an init or a join the network is still coming up: who asks for it waits, unless it has failed.
+/// Waits for the network, which is still starting right after an init or a join. Returns an error at once if its start has failed.
 async fn network_of(view: &View) -> Result<Arc<Network>, ApiError> {
     let has_failed = |condition: &Condition| condition.problem(Part::NetworkStart).is_some();
     let up = async {
@@ -139,8 +139,7 @@ pub async fn detach(view: &View, id: &str) -> Result<(), ApiError> {
     update(view, id, None).await
 }
 
-/// Without a container the reservation goes. Returns when this node's items show the change, because the client's next request
-/// finds the container's attachments there.
+/// Removes the reservation if `container_id` is `None`. Returns once this node's assignments reflect the change, because the client's next request reads the container's attachments from them.
 async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
     let request = UpdateAttachment {
         id: id.to_string(),

@@ -17,14 +17,14 @@ use super::{Daemon, State};
 use crate::io::ledger::Ledger;
 use crate::member::{Member, Start};
 
-/// Goes on with what there is. Without its certificate the node talks to no manager.
+/// Starts a degraded membership from the files that are left. Without its certificate, the node contacts no manager.
 pub(super) fn take_up(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
     let mut text = chain(failure);
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
         text = format!("{text}. {WAY_BACK}");
     }
     tracing::error!(error = text, "what this node stored of its swarm");
-    // What is left of an init, a join or a leave is no membership.
+    // The leftovers of an interrupted init, join or leave are not a membership.
     let rest = match failure {
         RunError::Unfinished { .. } => None,
         _ => rest(daemon),
@@ -58,7 +58,7 @@ fn rest(daemon: &Daemon) -> Option<Start> {
     })
 }
 
-/// With this no manager lets the node in.
+/// An identity without credentials, which no manager accepts.
 fn nobody(desired: &Desired, cluster_id: &str) -> Identity {
     Identity {
         node_id: desired.node_id.clone(),
@@ -72,7 +72,7 @@ fn nobody(desired: &Desired, cluster_id: &str) -> Identity {
 }
 
 impl Daemon {
-    /// An init or a join that was cut short may be repeated; whatever else is broken has to be mended or left first.
+    /// An interrupted init or join may be repeated. Any other damage must be repaired first, or the node must leave.
     pub(super) fn refuse_if_broken(&self) -> Result<(), ApiError> {
         match &*self.state.borrow() {
             State::Broken(text, Some(_)) => Err(error(503, text)),
@@ -80,8 +80,7 @@ impl Daemon {
         }
     }
 
-    /// Leaving gives up what is there still, so it has to be asked for by `--force`. What is left of a step that was cut short may
-    /// go.
+    /// Leaving discards the remaining state, so it requires `--force`. The leftovers of an interrupted init, join or leave do not.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
         let is_left_over = matches!(state_dir::unfinished(&self.common.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {
@@ -91,10 +90,10 @@ impl Daemon {
     }
 }
 
-/// Marks that this node leaves, so that the rest goes even after a crash.
+/// Writes the leave marker, so that the cleanup is finished even after a crash.
 ///
 /// # Errors
-/// When the disk does not take the mark. Then the node must not leave: it would be back after the next start.
+/// The marker cannot be written. The node must not leave then, because it would rejoin at the next start.
 pub(super) fn mark_leave(state_dir: &Path) -> Result<(), ApiError> {
     in_place(|| state_dir::begin(state_dir, Step::Leave)).map_err(|failure| {
         let reason = chain(&failure);

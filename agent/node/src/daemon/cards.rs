@@ -1,5 +1,4 @@
-//! Remembers which network cards have this node's addresses. When a card's address changes, stores the new address. `moved.rs` watches
-//! for such a change, and `core/card.rs` chooses the new address.
+//! Records which network interfaces have this node's addresses. When an interface's address changes, stores the new address. `moved.rs` watches for such a change, and `core/card.rs` chooses the new address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +16,7 @@ use crate::io::cards::CardFile;
 use crate::io::ledger::Ledger;
 use crate::io::nat;
 
-/// Takes the addresses that this node has now. Where nothing says which one is next, all stays as it was.
+/// Updates the stored addresses to those that the node has now. An address without a known successor is left unchanged.
 pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
     let snapshot = match common.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,
@@ -66,7 +65,7 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
         // The next start finds the address again.
         tracing::warn!(error, "keep the new address");
     }
-    // The address may change again before anybody has read it.
+    // Record the interfaces now, because the address may change again before the watcher has seen it.
     let advertised = facts
         .advertise
         .parse()
@@ -85,7 +84,7 @@ pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<I
         .collect()
 }
 
-/// Writes down which cards have this node's addresses. `true`: one is gone, and another one follows it.
+/// Records which interfaces have this node's addresses. Returns `true` if an address was replaced by another.
 pub fn remember(
     common: &Common,
     own: &BTreeSet<IpAddr>,

@@ -13,7 +13,7 @@ use skep_network::io::namespace::inside;
 
 use crate::common::View;
 
-/// On loopback, a program answers at once unless its queue is full.
+/// On loopback, a listener accepts at once unless its backlog is full.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 pub async fn dial(view: &View, container_id: &str, port: u16) -> Result<tokio::net::TcpStream, ApiError> {

@@ -1,5 +1,4 @@
-//! Tells the managers that this node is leaving. Sets how long a worker or a manager waits for an answer, and tells the user what to
-//! run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
+//! Notifies the managers that this node is leaving. Sets how long a worker or a manager waits for a response, and tells the user what to run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
 //!
 //! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore keeps running Raft until a
 //! leader has removed it.
@@ -13,11 +12,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::View;
 
-/// How long a node waits if no quorum depends on its word.
+/// Timeout for the notification if the quorum does not depend on it.
 const BRIEFLY: Duration = Duration::from_secs(5);
-/// How long a manager waits for the next leader and for the change of members.
+/// How long a manager waits for the next leader and for the Raft membership change.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The time between two reports of progress, and the pause after a refusal.
+/// Interval between progress reports, and between retries after a refusal.
 const TICK: Duration = Duration::from_secs(1);
 
 /// `progress` gets a sentence for users while a manager waits.
@@ -30,7 +29,7 @@ pub(super) async fn tell(view: &View, progress: impl Fn(String)) -> Result<(), S
         let told = insist(leave, progress).await;
         return told.map_err(|failure| advice(&view.node_id, &failure));
     }
-    // The only manager has nobody to tell, and a manager that has stopped would not answer itself.
+    // A sole manager has nobody to notify, and a stopped manager would not respond to its own request.
     let manager = view.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(BRIEFLY).await
@@ -44,7 +43,7 @@ fn is_one_of_several_managers(view: &View) -> bool {
     if let Some(manager) = view.manager() {
         return manager.has_peers();
     }
-    // The manager does not start, or was promoted a moment ago.
+    // No manager runs here: it fails to start, or the node was just promoted.
     let told = view
         .desired
         .borrow()
@@ -56,7 +55,7 @@ fn is_one_of_several_managers(view: &View) -> bool {
     is_manager && view.managers.borrow().addresses.len() > 1
 }
 
-/// Asks until a leader has taken this manager out, also after a refusal: a manager that the quorum needs may be restarting.
+/// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the quorum needs may be restarting.
 async fn insist<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
 where
     F: Future<Output = Result<(), ClientError>>,
@@ -114,7 +113,7 @@ mod tests {
         })
     }
 
-    /// The answer, the number of requests, and the reports of progress. The leader refuses the first `refusals` requests.
+    /// Returns the result, the number of requests, and the progress reports. The leader rejects the first `refusals` requests.
     async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
         let (asked, said) = (Cell::new(0), RefCell::new(Vec::new()));
         let leave = |_| {

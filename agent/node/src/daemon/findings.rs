@@ -25,8 +25,8 @@ use crate::core::condition::Part;
 use crate::io::nat;
 
 const RECOVERY: &str = "docs/recovery.md says what to do";
-/// A manager that goes on alone while the others work makes a second swarm.
-const CUT_OFF: &str = "mend the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
+/// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
+const CUT_OFF: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
 const RECOVER: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
 const MOVED: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
@@ -34,7 +34,7 @@ const NEW_HOST: &str = "give this host the address again. If the address has cha
     address of one manager. If you copied a backup to this host, run `docker swarm init --force-new-cluster`";
 const LOG: &str = "the agent tries again by itself; see journalctl -u skep";
 
-/// All that is wrong as far as the agent knows. Nothing is asked or tried for it.
+/// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     let mut found = match &*daemon.state.borrow() {
         State::Starting | State::Inactive => Vec::new(),
@@ -73,7 +73,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     found
 }
 
-/// Damaged files that were replaced. They are kept for whoever wants to know what happened to them.
+/// Lists the damaged files that were replaced. They are kept for later analysis.
 pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
     let folders = [common.state_dir.clone(), common.state_dir.join("network")];
     in_place(|| {
@@ -147,7 +147,7 @@ fn member(view: &View) -> Vec<Finding> {
     found
 }
 
-/// Whether no card of this host has the node's data path address.
+/// Whether no interface of this host has the node's data path address.
 fn lacks_address(view: &View) -> bool {
     match (view.data_path_address.parse(), system::interfaces()) {
         (Ok(address), Ok(interfaces)) => !is_here(local_address(view.nat, address), &interfaces),
@@ -155,7 +155,7 @@ fn lacks_address(view: &View) -> bool {
     }
 }
 
-/// The fault may be this node's own.
+/// Whether this node reaches no other node. If so, the problem may be its own network.
 fn reaches_nobody(view: &View) -> bool {
     let network = view.network();
     network.is_none_or(|network| network.hears_nobody())
@@ -167,7 +167,7 @@ fn manager(view: &View) -> Vec<Finding> {
     };
     let mut found = Vec::new();
     if manager.is_stranded() {
-        // The disk was named already.
+        // The storage finding already covers this.
         return Vec::new();
     }
     if let Some(reason) = &*manager.halted().borrow() {
@@ -187,7 +187,7 @@ fn manager(view: &View) -> Vec<Finding> {
     found
 }
 
-/// What `skep doctor` asks for.
+/// Builds the response for `skep doctor`.
 pub fn known(daemon: &Daemon) -> Known {
     Known {
         findings: findings(daemon),
@@ -195,7 +195,7 @@ pub fn known(daemon: &Daemon) -> Known {
     }
 }
 
-/// `None` before the managers have said who this node is.
+/// Returns `None` until the managers have sent this node's swarm assignment.
 fn place(view: &View) -> Option<Member> {
     let desired = view.desired.borrow().clone();
     desired.items.swarm.as_ref()?;

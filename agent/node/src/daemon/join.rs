@@ -24,14 +24,14 @@ use crate::common::Common;
 use crate::io::{local_networks, nat};
 use crate::member::Start;
 
-/// Docker answers after this time, and goes on (moby daemon/cluster: swarmConnectTimeout).
+/// After this time, Docker responds and continues in the background (moby daemon/cluster: swarmConnectTimeout).
 const JOIN_ANSWER: Duration = Duration::from_secs(20);
 
 /// Where this node listens and how others reach it.
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
     pub(super) advertise: SocketAddr,
-    /// Empty = as `advertise`.
+    /// Empty means the same as `advertise`.
     pub(super) data_path: String,
 }
 
@@ -130,7 +130,7 @@ impl Daemon {
             if let Err(failure) = &outcome {
                 tracing::warn!(error = %chain(failure), "join");
             }
-            // Nobody listens after the timeout.
+            // The receiver is gone after the timeout.
             drop(answer.send(outcome));
         });
         match tokio::time::timeout(JOIN_ANSWER, answered).await {
@@ -140,7 +140,7 @@ impl Daemon {
         }
     }
 
-    /// For a swarm that this node is not in yet.
+    /// Checks that this node can enter a new swarm, and removes the leftovers of an earlier one.
     pub(super) async fn free(&self, slot: Slot) -> Result<Slot, ApiError> {
         if slot.is_some() {
             return Err(already_in_a_swarm());
@@ -148,7 +148,7 @@ impl Daemon {
         if self.common.has_data_plane {
             refuse_without_rules().await?;
         }
-        // Local networks of an earlier one, which was not left as it should be, would block their names in this one.
+        // Local networks of a swarm that was not left cleanly would conflict with network names in the new one.
         let has_twins = !self.common.driver.twins().borrow().is_empty();
         if has_twins && let Err(failure) = take_twins_away(&self.common.engine, &self.common.driver).await {
             tracing::warn!(error = %chain(&failure), "remove local networks of an earlier swarm");
@@ -157,11 +157,11 @@ impl Daemon {
     }
 }
 
-/// A host that does not take Skep's firewall rules would be a node without a network.
+/// Fails if the host rejects Skep's firewall rules, because the node would have no network.
 async fn refuse_without_rules() -> Result<(), ApiError> {
     match nft::check().await {
         Ok(()) => Ok(()),
-        // The host is busy.
+        // A timeout only means that the host is busy.
         Err(failure @ ToolError::TimedOut(..)) => {
             tracing::warn!(error = %chain(&failure), "try the firewall rules");
             Ok(())
@@ -269,7 +269,7 @@ pub(super) fn addresses(
     let listen: SocketAddr = parse(listen, DEFAULT_PORT, interfaces)
         .map_err(|e| bad_address(e.of(AddressError::Listen)))?
         .into();
-    // A listen address of its own is what a node is reached by, unless it says otherwise.
+    // A specific listen address is the default for the advertised address.
     let own = listen.ip().to_string();
     let advertised = if advertised.is_empty() && !listen.ip().is_unspecified() {
         &own
@@ -292,7 +292,7 @@ pub(super) fn addresses(
     })
 }
 
-/// A node that says nothing is reached by the address it uses towards the manager.
+/// Without `--advertise-addr`, a joining node advertises its source address towards the manager.
 async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError> {
     let interfaces = interfaces()?;
     let mut advertised = request.advertise_addr.clone();
@@ -314,7 +314,7 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
     )
 }
 
-/// What the Engine says; while it is down, only what the host says: the rest follows in the session.
+/// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the session sends the rest later.
 pub(super) async fn describe(common: &Common) -> NodeDescription {
     // The first subnets are chosen before there is a session.
     let local_networks = local_networks::read().await.unwrap_or_else(|failure| {

@@ -19,17 +19,16 @@ use super::farewell::tell;
 use super::{Daemon, State};
 use crate::common::View;
 
-/// Other nodes take this node's ingress addresses in less.
+/// Upper bound for other nodes to take over this node's floating IPs.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// A container that the Engine is removing already refuses to be removed until it is gone: it is looked at again so often,
+/// Max attempts to remove the containers. The Engine refuses to remove a container whose removal is already in progress.
 const ROUNDS: usize = 10;
-/// with such a pause.
 const PAUSE: Duration = Duration::from_millis(300);
-/// The driver's own directory: it goes on serving.
+/// The network driver's directory. It is kept, because the driver keeps running.
 const KEPT: &str = "network";
 
 impl Daemon {
-    /// Tear-down collects errors and goes on: what is left over is named in the log.
+    /// Leaves the swarm. The teardown continues after errors, and logs what is left over.
     pub(super) async fn leave_swarm(&self, force: bool) -> Result<(), ApiError> {
         let mut slot = self.turn().await;
         self.refuse_if_not_forced(force)?;
@@ -53,7 +52,7 @@ impl Daemon {
         self.hand_over(HAND_OVER).await;
         self.state.send_replace(State::Inactive);
         let ending = async {
-            // The reconciler ends first, or it would bring the containers back.
+            // Stop the reconciler first, or it would recreate the containers.
             let quiet = member.quiesce().await;
             (
                 quiet,
@@ -77,7 +76,7 @@ impl Daemon {
         })
     }
 
-    /// A manager that cannot be unlocked can tell nobody that it leaves, nor can one that is half gone.
+    /// Leaves without notifying the managers. A locked or partly removed node cannot notify them.
     async fn leave_alone(&self) -> Result<(), ApiError> {
         mark_leave(&self.common.state_dir)?;
         self.state.send_replace(State::Inactive);
@@ -93,8 +92,7 @@ impl Daemon {
         errors.iter().map(|e| chain(e)).collect()
     }
 
-    /// What this node stored goes last. While containers of the swarm may still run here, the leave is not done: this node says so,
-    /// also after a restart, until somebody repeats it.
+    /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave is incomplete. The node then reports that, even after a restart, until the leave is repeated.
     fn forget(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
         errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
         for failure in errors {
@@ -111,7 +109,7 @@ impl Daemon {
     }
 }
 
-/// Why a manager should not just leave (moby daemon/cluster/swarm.go).
+/// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
 fn objection(view: &View) -> Option<String> {
     let manager = view.manager()?;
     let mut text =
@@ -147,11 +145,10 @@ fn objection(view: &View) -> Option<String> {
     Some(text)
 }
 
-/// Kills and removes the containers of all tasks, as Swarm does when a node leaves (moby daemon/cluster/swarm.go, `Leave`): nobody
-/// waits for what ignores its stop signal. Drain the node first to let its tasks end by themselves. `ours`: the label that they have.
+/// Kills and removes the containers of all tasks, as Swarm does when a node leaves (moby daemon/cluster/swarm.go, `Leave`). There is no grace period: drain the node first to stop its tasks gracefully. `label_filter` selects the containers.
 ///
 /// # Errors
-/// Why containers may be left.
+/// Some containers may be left. The text says why.
 pub(super) async fn remove_containers(engine: &Engine, ours: &str) -> Result<(), String> {
     let mut failures = Vec::new();
     for _ in 0..ROUNDS {
@@ -181,7 +178,7 @@ pub(super) async fn remove_containers(engine: &Engine, ours: &str) -> Result<(),
     }
 }
 
-/// Everything in the state directory but the driver's; the mark that this node leaves goes last, and only when it `has_left`.
+/// Deletes everything in the state directory except the driver's directory. Deletes the leave marker last, and only if `has_left`.
 pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
     let entries = match std::fs::read_dir(state_dir) {
         Ok(entries) => entries,

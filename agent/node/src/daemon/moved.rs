@@ -13,13 +13,12 @@ use skep_network::io::links::Links;
 use super::cards::{addresses, remember};
 use super::{Daemon, State, restart};
 
-/// The kernel tells of changes, which come in bursts. An address that is gone has to stay away for so long.
+/// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the switch.
 const PAUSE: Duration = Duration::from_secs(1);
-/// In case it did not tell.
+/// Fallback in case a notification is missed.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Remembers which cards have this node's addresses, and takes the membership up anew when one has changed. Runs as long as the
-/// agent.
+/// Records which interfaces have this node's addresses, and restarts the membership when an address changes. Runs for the agent's lifetime.
 pub async fn watch(daemon: Arc<Daemon>) {
     let mut links = match Links::watch() {
         Ok(links) => links,
@@ -47,7 +46,7 @@ pub async fn watch(daemon: Arc<Daemon>) {
 }
 
 impl Daemon {
-    /// `true`: an address is gone, and its card has another. `seen`: addresses whose cards were looked at in this run.
+    /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose interfaces were already checked in this run.
     async fn look_at_cards(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
         let view = match &*self.state.borrow() {
             State::Member(view) => view.clone(),
@@ -62,7 +61,7 @@ impl Daemon {
         has_moved
     }
 
-    /// Containers and forwarding go on meanwhile.
+    /// Restarts the membership at the new address. Containers and forwarding keep running meanwhile.
     async fn go_on_elsewhere(&self) {
         let mut slot = self.turn().await;
         let Some(member) = slot.take() else { return };

@@ -47,12 +47,12 @@ use super::{Daemon, State, errors, findings, managers, progress, reach};
 use crate::common::View;
 use crate::core::condition::Part;
 
-/// How long a page waits for a manager that is starting. Commands wait 15 s for the page.
+/// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.
 const SETTLING: Duration = Duration::from_secs(8);
 const LOOK: Duration = Duration::from_millis(100);
 pub const NO_MANAGER: &str = "this node is not a manager: run this command on one";
 
-/// `None` = no such page.
+/// Serves a `GET /skep/...` endpoint. Returns `None` for an unknown path.
 pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
     Some(match path.trim_matches('/') {
         "findings" => {
@@ -84,7 +84,7 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
     })
 }
 
-/// Waits, soon after a start, until this node's manager can tell who leads and who answers. Nobody is to take a restart for a fault.
+/// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise a restart would look like a failure.
 async fn connected(daemon: &Daemon) {
     let settled = async {
         daemon.wait_for_manager().await;
@@ -97,7 +97,7 @@ async fn connected(daemon: &Daemon) {
     }
 }
 
-/// `None` = no such thing.
+/// Serves an endpoint that performs an action. Returns `None` for an unknown path.
 pub async fn order(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
     match path.trim_matches('/') {
         "net/rekey" => Some(rekey(daemon).await),
@@ -126,7 +126,7 @@ async fn ui(daemon: &Daemon) -> UiStatus {
     controller::shown(&state, &daemon.common.ui.borrow())
 }
 
-/// `ui/link/8h/read`, or `change`.
+/// `path` is `ui/link/DURATION/read` or `ui/link/DURATION/change`, with a duration such as `8h`.
 async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     let view = daemon.member_view()?;
     let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
@@ -140,7 +140,7 @@ async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     controller::link(&state, &stand, (&view.address, name.as_deref()), asked, now)
 }
 
-/// Keys are replaced only where they are in use; answers whether that has begun now.
+/// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node has no encrypted network.
 async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     if !network.tunnel().borrow().up {
@@ -151,7 +151,7 @@ async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
     Ok(json!({"begun": begun}))
 }
 
-/// Who talks to whom, for as long as the receiver lives.
+/// Subscribes to the observed flows, until the receiver is dropped.
 pub async fn talk(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     let flows = network.flows(daemon.common.clock.clone()).await;
@@ -184,7 +184,7 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
     }
 }
 
-/// Adds the faults of this node's backup and disks. A manager also adds the faults of the swarm, and returns its numbers.
+/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and returns the swarm's overview.
 async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
     found.extend(backup::failure().await);
     let view = daemon.view()?;
@@ -219,7 +219,7 @@ pub async fn status(daemon: &Daemon) -> Status {
             }
         }
         Err(failure) => {
-            // Without systemd's answer, the Engine's own has to do.
+            // If systemd cannot be queried, report only the Engine's error.
             let silence = silence(daemon.common.engine.socket()).await.unwrap_or_default();
             found.push(engine::silent(&chain(&failure), &silence));
             EngineStatus {

@@ -1,5 +1,4 @@
-//! Serves `GET /skep/progress`, which tells how far the nodes have applied the swarm's state. A change reaches the managers first, and
-//! each node's published ports, DNS and firewall a moment later. Tests ask for this page to wait for that moment.
+//! Serves `GET /skep/progress`, which reports how far the nodes have applied the swarm's state. A change reaches the managers first, and each node's published ports, DNS and firewall a moment later. Tests poll this endpoint to wait for that.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +8,7 @@ use skep_model::NodeState;
 
 use crate::common::View;
 
-/// Every member answers with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request,
-/// and `applied`: by the id of each node that is ready, the index up to which that node's network follows the state.
+/// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request. It also adds `applied`, which maps the id of each ready node to the index that the node's network has applied.
 pub async fn page(view: &View) -> Value {
     let leader = view.manager().filter(|manager| !manager.tables().is_empty());
     let Some(leader) = leader else {

@@ -64,7 +64,7 @@ fn has_unencrypted_network(view: &View, items: &Items) -> bool {
             .any(|network| !network.is_node_local() && !network.encrypted)
 }
 
-/// Indexes of nodes that say themselves what is wrong with them, as far as this node hears it: managers show that.
+/// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see those reports.
 fn speaking(view: &View) -> BTreeSet<u32> {
     let Some(manager) = view.manager() else {
         return BTreeSet::new();

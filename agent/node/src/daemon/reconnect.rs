@@ -24,12 +24,12 @@ use crate::io::cards::CardFile;
 use crate::io::ledger::Ledger;
 use crate::io::nat;
 
-/// How long the manager may take to answer: it may be this node's own manager, which is starting at its new address.
+/// How long the manager may take to respond. It may be this node's own manager, which is starting at its new address.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl Daemon {
-    /// Answers the manager's `host:port`. Containers go on meanwhile.
+    /// Returns the manager's `host:port`. Containers keep running meanwhile.
     pub(super) async fn reconnect_to(&self, request: ReconnectRequest) -> Result<String, ApiError> {
         let manager = resolve(&request.manager).await?;
         let mut slot = self.turn().await;
@@ -85,7 +85,7 @@ impl Daemon {
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
 
-    /// The membership is taken up again even if the addresses cannot be stored.
+    /// Restarts the membership with new addresses. It is resumed even if they cannot be stored.
     async fn move_to(
         &self,
         next: OwnAddresses,
@@ -118,7 +118,7 @@ impl Daemon {
     }
 }
 
-/// Writes this node's new data path address into the ledger, and returns the ledger's set.
+/// Writes this node's new data path address to the assignment cache, and returns the cached assignments.
 pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -> Result<Desired, ApiError> {
     let ledger = Ledger::new(state_dir);
     let mut desired = ledger.load(node_id);
@@ -129,7 +129,7 @@ pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -
     Ok(desired)
 }
 
-/// The node keeps the address even if nobody answers there yet: the manager may be about to be restored.
+/// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet, because the manager may be about to be restored.
 async fn wait_for_answer(view: &View, address: String) -> Result<String, ApiError> {
     let end = Instant::now() + PATIENCE;
     loop {

@@ -15,15 +15,13 @@ use super::{Daemon, MANAGER_START, State, broken, cards};
 use crate::io::ledger::Ledger;
 use crate::member::{Member, Start};
 
-/// Reads what is stored and takes the membership up again. The node acts on its ledger at once; a manager starts beside it,
-/// and is tried for ever. One that is locked waits for its key. Whatever else is wrong with what is stored, the agent runs: it says
-/// so, and the node's tasks need it.
+/// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state is damaged, the agent still runs and reports the problem, because the node's tasks need it.
 pub async fn resume(daemon: &Arc<Daemon>) {
     let mut slot = daemon.turn().await;
     take_up(daemon, None, &mut slot).await;
 }
 
-/// See [`resume`]. `unlock` opens what is locked.
+/// See [`resume`]. `unlock` is the key for a locked manager.
 pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &mut Option<Member>) {
     let Err(error) = take_up_stored(daemon, unlock, slot).await else {
         return;
@@ -39,7 +37,7 @@ pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &m
     }
 }
 
-/// Opens what this manager stored, and takes its membership up.
+/// Unlocks this manager's stored state, and resumes its membership.
 pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
     let mut slot = daemon.turn().await;
     if slot.is_some() {
@@ -60,7 +58,7 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
     let tried = view.until(&view.duty, |duty| !duty.is_starting || !duty.error.is_empty());
     match tokio::time::timeout(MANAGER_START, tried).await {
         Ok(Some(duty)) if duty.is_starting => Err(failed(duty.error)),
-        // It goes on in the background.
+        // The manager continues to start in the background.
         _ => Ok(()),
     }
 }
@@ -98,7 +96,7 @@ pub(super) fn start(
         .to_string();
     let mut managers = desired.managers().unwrap_or_default();
     let addresses = &mut managers.addresses;
-    // All of today's may be new: any of old that still is one leads on to them.
+    // Also try the older stored addresses: any that is still a manager leads to the current ones.
     let old: Vec<String> = facts
         .managers
         .iter()
@@ -118,7 +116,7 @@ pub(super) fn start(
         address,
         advertise: facts.advertise,
         data_path_address: underlay,
-        // The session's first greeting says nothing of the Engine; it follows when the Engine answers.
+        // The session's first node status has no Engine info. That follows when the Engine responds.
         description: None,
         desired,
     }

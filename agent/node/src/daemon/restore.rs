@@ -23,7 +23,7 @@ fn in_a_swarm() -> ApiError {
 }
 
 impl Daemon {
-    /// Answers the manager's `host:port`. On an error, this node is in no swarm, or in the swarm that it was in before.
+    /// Returns the manager's `host:port`. On error, this node is in no swarm, or in the swarm that it was in before.
     pub(super) async fn restore_swarm(
         &self,
         request: RestoreRequest,

@@ -26,17 +26,17 @@ use super::restart::start;
 use crate::common::View;
 use crate::io::ledger::Ledger;
 
-/// What `packaging/scripts/postrm` runs. systemd makes `/var/lib/skep` on each host.
+/// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on each host.
 const KEPT: &str = "/var/lib/skep/uninstall";
-/// The managers are told, but a purge does not hang on them.
+/// The managers are notified, but a purge does not block on them for longer than this.
 const TELL: Duration = Duration::from_secs(5);
 
-/// Before the program is removed: keeps it, with its settings, if this node is in a swarm or passes ports on.
+/// Saves the program and its settings for a later purge, if this node is in a swarm or forwards ports. Runs before the package is removed.
 ///
 /// # Errors
-/// When it cannot be stored.
+/// The files cannot be saved.
 pub fn keep(options: &Options) -> anyhow::Result<()> {
-    // What cannot be read was a swarm's, too.
+    // An unreadable identity also counts as a membership.
     let is_in_swarm = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
     if !is_in_swarm && !PassingFile::new(&options.state_dir).exists() {
         return Ok(());
@@ -59,7 +59,7 @@ pub fn keep(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A link where that is possible: it needs no room. A file that is not there becomes an empty one.
+/// Uses a hard link if possible, which needs no disk space. A missing source results in an empty file.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let copied = match fs::remove_file(to) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -71,11 +71,10 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     copied.with_context(|| format!("copy {} to {}", from.display(), to.display()))
 }
 
-/// Takes this node out of its swarm, and removes what Skep made here. The agent does not run any more. What cannot be removed is
-/// printed, and the rest goes on.
+/// Takes this node out of its swarm, and removes what Skep created on this host. The agent must be stopped. Prints what cannot be removed, and continues with the rest.
 ///
 /// # Errors
-/// When containers of the swarm would be left. Then everything that a second try needs is still there.
+/// Containers of the swarm would be left. Everything that a retry needs is then still in place.
 pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let socket = docker_socket::of_engine(options.docker_socket.as_deref());
     let engine = Engine::new(socket.clone());
@@ -87,7 +86,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
             chain(&failure)
         );
     }
-    // Docker asks it when a network is removed.
+    // Docker calls the network driver when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     tell(&options.state_dir).await;
     if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
@@ -121,7 +120,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The managers forget a node that leaves at once, if one of them answers.
+/// Notifies the managers, which then remove this node at once. Prints a hint if none responds.
 async fn tell(state_dir: &Path) {
     let reason = match state_dir::stored(state_dir, None) {
         Ok(None) => return,

@@ -1,5 +1,4 @@
-//! The file `cards.json`, which records the network cards that had this node's addresses. An address may change while the node is off,
-//! and `core/card.rs` then needs this record to choose a replacement.
+//! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may change while the node is off, and `core/card.rs` then needs this record to choose a replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ impl CardFile {
         CardFile(state_dir.join("cards.json"))
     }
 
-    /// None where there is no file that can be read: then no address is followed before it was seen again.
+    /// Returns an empty record if the file cannot be read. An address change is then only followed once the address has been recorded again.
     pub fn load(&self) -> Cards {
         match checked_file::read(&self.0) {
             Content::Whole(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),

@@ -1,8 +1,6 @@
-//! The ledger (`ledger.pb`) stores this node's assignments. The node follows them until it hears from a manager. This module detects a
-//! file that is damaged or from another version. `storage.rs` decides when to write, and handles a full disk.
+//! The assignment cache (`ledger.pb`) stores this node's assignments. The node follows them until a manager sends new ones. This module detects a file that is damaged or from another version. `storage.rs` decides when to write, and handles a full disk.
 //!
-//! The ledger has no secrets, configs, certificates or keys for backups: nodes keep these in memory only. Running containers keep their
-//! files while the agent is down. New containers wait for the managers.
+//! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only. Running containers keep their files while the agent is down. New containers wait for the managers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -42,11 +40,14 @@ impl Ledger {
         }
     }
 
-    /// The stored set of this node, not yet confirmed by a manager; an empty one when there is none.
+    /// Loads this node's cached assignments, which no manager has confirmed yet. Returns an empty set if there are none.
     pub fn load(&self, node_id: &str) -> Desired {
         match self.found() {
             Some(desired) if desired.node_id == node_id => return desired,
-            Some(desired) => tracing::info!(node = desired.node_id, "the ledger is not this node's"),
+            Some(desired) => tracing::info!(
+                node = desired.node_id,
+                "the assignment cache belongs to another node"
+            ),
             None => {}
         }
         Desired {
@@ -55,8 +56,7 @@ impl Ledger {
         }
     }
 
-    /// The stored set, whichever node's it is. A ledger that is damaged is none, and is kept aside: the managers send a
-    /// complete set, and nothing is removed before.
+    /// Loads the cached assignments, whichever node they belong to. A damaged file counts as missing, and is retained for analysis. That is safe, because nothing is removed before the managers have sent a complete set.
     pub fn found(&self) -> Option<Desired> {
         let record = match checked_file::read(&self.path) {
             Content::Missing => return None,
@@ -71,7 +71,10 @@ impl Ledger {
                 ..Desired::default()
             }),
             Ok(record) => {
-                tracing::info!(format = record.format, "the ledger is of another version");
+                tracing::info!(
+                    format = record.format,
+                    "the assignment cache has another format version"
+                );
                 None
             }
             Err(reason) => {
@@ -86,15 +89,15 @@ impl Ledger {
         match checked_file::put_aside(&self.path) {
             Ok(aside) => {
                 let aside = aside.display();
-                tracing::error!(%path, reason, kept_as = %aside, "the ledger is damaged: this node waits for its managers");
+                tracing::error!(%path, reason, kept_as = %aside, "the assignment cache is damaged: this node waits for its managers");
             }
             Err(error) => {
-                tracing::error!(%path, reason, error = %chain(&error), "the ledger is damaged, and stays where it is");
+                tracing::error!(%path, reason, error = %chain(&error), "the assignment cache is damaged, and cannot be renamed");
             }
         }
     }
 
-    /// A crash leaves the old or the new set.
+    /// Replaces the file atomically: a crash leaves the old or the new assignments.
     ///
     /// # Errors
     /// [`FileError`]; the old set stays.
@@ -110,7 +113,8 @@ impl Ledger {
                 ..(*desired.items).clone()
             },
         };
-        checked_file::write(&self.path, &record.encode_to_vec(), true).on_file("write the ledger", &self.path)
+        checked_file::write(&self.path, &record.encode_to_vec(), true)
+            .on_file("write the assignment cache", &self.path)
     }
 }
 

@@ -19,10 +19,10 @@ use crate::core::local_networks::local_networks;
 /// Changes come in bursts, most of them for containers.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// As CIDR texts. The default route and Skep's own are not among them.
+/// Returns the networks in CIDR notation, without the default route and Skep's own routes.
 ///
 /// # Errors
-/// When the kernel does not tell its routes.
+/// The routes cannot be listed.
 pub async fn read() -> Result<Vec<String>, LinkError> {
     let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
     tokio::spawn(connection);

@@ -52,7 +52,7 @@ pub fn load_current(state_dir: &Path) -> Option<Nat> {
     None
 }
 
-/// Whether an interface has the address that was taken for a translated one.
+/// Whether an interface now has the address that was assumed to be behind NAT.
 pub fn is_obsolete(nat: Nat) -> bool {
     system::interfaces().is_ok_and(|interfaces| is_here(nat.public, &interfaces))
 }

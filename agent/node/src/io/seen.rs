@@ -1,5 +1,4 @@
-//! Regularly writes `seen.pb`, which holds the newest Raft index that this node has heard of. From this index, a manager can notice
-//! that its own disk was rolled back.
+//! Regularly writes `seen.pb`, which holds the newest Raft index that this node has seen. From this index, a manager can detect that its own disk was rolled back.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,13 +9,13 @@ use skep_model::Seen;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// Between two writes. What is newer is in memory, and goes with every greeting.
+/// Min interval between two writes. A newer index stays in memory, and is sent with every node status.
 const PERIOD: Duration = Duration::from_secs(60);
 
 pub struct SeenFile {
     path: PathBuf,
     written: Option<Instant>,
-    /// Counts writes under way: a node that leaves waits for them before it deletes the file.
+    /// Tracks writes in flight. A node that leaves waits for them before it deletes the file.
     writes: TaskTracker,
 }
 
@@ -29,16 +28,16 @@ impl SeenFile {
         }
     }
 
-    /// `None` when there is none that can be read: managers ask several nodes.
+    /// Returns `None` if the file is missing or unreadable. That is harmless, because managers query several nodes.
     pub fn load(&self) -> Option<Seen> {
         let bytes = disk::read(&self.path).ok()?;
         Seen::decode(bytes.as_slice()).ok()
     }
 
-    /// Writes it down, unless that was done lately.
+    /// Stores the index, unless the file was written recently.
     ///
     /// # Errors
-    /// The old file stays, or what is left of it proves nothing.
+    /// The write failed. The old file stays, or is damaged and then ignored.
     pub async fn keep(&mut self, seen: &Seen) -> std::io::Result<()> {
         if self.written.is_some_and(|at| at.elapsed() < PERIOD) {
             return Ok(());

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use crate::common::View;
 
-/// All attachments are compared with all containers this often; events make it quicker.
+/// Interval for comparing all attachments with all containers. A container's removal also triggers a sweep.
 const SWEEP: Duration = Duration::from_secs(30);
-/// A reservation that became no container after this time is given back.
+/// A reservation that has no container after this time is released.
 const RESERVATION: Duration = Duration::from_secs(120);
 
 pub async fn run(engine: Engine, view: View) {
@@ -27,7 +27,7 @@ pub async fn run(engine: Engine, view: View) {
     }
 }
 
-/// Until a container is removed, or it is time anyway.
+/// Waits until a standalone container is removed, or the next sweep is due.
 async fn wait(engine: &Engine) {
     let destroyed = async {
         let Ok(events) = engine.events() else {
@@ -41,7 +41,7 @@ async fn wait(engine: &Engine) {
         }
         std::future::pending().await
     };
-    // Elapsing is the ordinary case.
+    // A timeout is the normal case.
     let _elapsed = tokio::time::timeout(SWEEP, destroyed).await.is_err();
 }
 
@@ -73,7 +73,7 @@ async fn sweep(
     Ok(())
 }
 
-/// A failure is tried again with the next sweep.
+/// Releases the attachment. The next sweep retries after a failure.
 async fn give_back(view: &View, attachment: &AttachmentItem) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),

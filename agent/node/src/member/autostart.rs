@@ -14,7 +14,7 @@ use skep_host::causes::chain;
 
 use crate::common::View;
 
-/// The first look after the network has come up finds nearly all. Later looks find what failed on an overloaded node.
+/// The first check after the network is up finds nearly all containers. Later checks catch starts that failed on an overloaded node.
 const LOOK: Duration = Duration::from_secs(60);
 
 pub async fn run(engine: Engine, view: View) {

@@ -16,7 +16,7 @@ use crate::core::condition::Part;
 pub async fn run(view: View) {
     loop {
         let mut changes = Changes::default();
-        // The manager's notice has no channel. The notice is read again whenever the node has other news.
+        // The manager's notice has no channel, so it is reread whenever anything else changes.
         changes.read(view.condition.subscribe());
         changes.read(view.description.subscribe());
         let manager = changes.read(view.manager.subscribe());

@@ -14,17 +14,17 @@ use skep_model::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The Engine is asked again this often, whatever its events said: for each answer it starts two processes.
+/// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two processes.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Drivers that announce themselves by a file come without an event.
+/// Plugins that register through a file cause no event, so their directories are polled.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Runs until it is dropped. The first description comes from whoever finds the Engine.
+/// Runs until it is dropped. The task that connects to the Engine publishes the first description.
 pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescription>>) {
     let mut found = description.subscribe();
     let mut known = BTreeSet::new();
     loop {
-        // A sender lives as long as this task.
+        // This task holds a sender, so the channel stays open.
         let is_up = found.wait_for(Option::is_some).await.is_ok();
         found.mark_unchanged();
         if !is_up {
@@ -37,14 +37,14 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
     }
 }
 
-/// Until the Engine is lost or found again.
+/// Refreshes the description until the connection to the Engine is lost or reestablished.
 async fn follow(
     engine: &Engine,
     description: &watch::Sender<Option<NodeDescription>>,
     found: &mut watch::Receiver<Option<NodeDescription>>,
     known: &mut BTreeSet<String>,
 ) -> Result<(), EngineError> {
-    // It has other things to do at first.
+    // The Engine is busy right after its start.
     tokio::time::sleep(LOOK).await;
     // An Engine that has just started knows no driver.
     known.clear();

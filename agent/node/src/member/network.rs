@@ -34,7 +34,7 @@ pub async fn run(common: Common, view: View, is_new: bool) {
             ended: Arc::new(ended(&now.items, &statuses.borrow_and_update(), is_going_down)),
         };
         feed.send_if_modified(|fed| {
-            // Most reports of tasks change nothing here.
+            // Most task status changes do not affect the network.
             let differs =
                 fed.index != next.index || fed.ended != next.ended || !Arc::ptr_eq(&fed.items, &next.items);
             *fed = next;
@@ -65,7 +65,7 @@ pub async fn run(common: Common, view: View, is_new: bool) {
     }
 }
 
-/// Passes on which items the network has applied, so that the session can tell the managers.
+/// Publishes the index that the network has applied, so that the session can report it to the managers.
 pub async fn follow_applied(view: View) {
     let network = view.until(&view.network, Option::is_some).await.flatten();
     let Some(mut applied) = network.map(|network| network.applied()) else {
@@ -77,7 +77,7 @@ pub async fn follow_applied(view: View) {
     }
 }
 
-/// Without a data plane, all items count as applied at once.
+/// Without a data plane, all assignments count as applied at once.
 pub async fn apply_nothing(view: View) {
     let mut desired = view.desired.subscribe();
     desired.mark_changed();
@@ -86,7 +86,7 @@ pub async fn apply_nothing(view: View) {
     }
 }
 
-/// What the network needs to know, once the items say it.
+/// The network's configuration. Returns `None` until the assignments identify this node.
 fn config(common: &Common, view: &View, desired: &Desired, is_new: bool) -> Option<NetworkConfig> {
     let swarm = desired.items.swarm.as_ref()?;
     let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;

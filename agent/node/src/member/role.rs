@@ -23,26 +23,25 @@ use crate::common::{Duty, View};
 use crate::core::condition::Part;
 use crate::core::role::{Own, Step, may_replace, next, term};
 
-/// The clock may be set, so the time is looked at anew at least this often.
+/// The system clock may be changed, so the renewal time is recomputed at least this often.
 const LOOK: Duration = Duration::from_secs(3600);
-/// How soon is noticed that this node's manager stopped because its disk took no writes, and that the disk does again.
+/// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has recovered.
 const DISK: Duration = Duration::from_secs(5);
-/// The leader's answer to [`Step::Enter`] can arrive before the log entries that make this manager a member. The entries get this long
-/// before the leader is asked again.
+/// The leader's response to [`Step::Enter`] can arrive before the log entries that make this manager a member. The request is repeated only after this delay, so that the entries can arrive.
 const ENTRIES: Duration = Duration::from_millis(300);
 
-/// The manager of this node, shared with whoever ends the membership.
+/// This node's manager, shared with the code that stops the membership.
 pub type Running = Arc<Mutex<Option<RunningManager>>>;
 
 pub struct Setup {
     pub view: View,
     pub state_dir: PathBuf,
     pub running: Running,
-    /// Raft id of the manager that this node had when its agent ended, until it is started again.
+    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
     pub stored: Option<u64>,
-    /// What the stored keys are locked with now.
+    /// The unlock key that currently encrypts the stored keys.
     pub lock: Option<UnlockKey>,
-    /// The certificate in use is not on the disk: a full disk must not end this node's membership.
+    /// The certificate in use has not been stored yet. A full disk must not end this node's membership.
     pub is_unsaved: bool,
     /// The newest feature level that this node supports.
     pub newest_level: u32,
@@ -74,8 +73,7 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Runs until the membership ends. Only waits are cut short then. A step that starts or stops the manager, or that writes files,
-/// runs to its end: the next step of the node may remove those files, or start another manager.
+/// Runs until the membership ends, which cancels only waits. A step that starts or stops the manager, or that writes files, runs to completion, because the node may next remove those files or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut chance: f64 = rand::random();
@@ -85,7 +83,7 @@ pub async fn run(mut setup: Setup) {
     let shutdown = setup.view.shutdown.clone();
     let mut desired = setup.view.desired.subscribe();
     while !shutdown.is_cancelled() {
-        // Before anything is decided by it: what changes from now on is looked at again.
+        // Subscribe before deciding, so that any later change triggers another round.
         let state = setup.state();
         let due_in = setup.due_in(chance, started, renewed);
         let own = Own {
@@ -135,8 +133,7 @@ pub async fn run(mut setup: Setup) {
 }
 
 impl Setup {
-    /// Until the certificate is to be renewed; zero when it is time. `renewed`: when this run of the agent did it last. That counts
-    /// before any clock: by one that is months ahead it would always be time, and by one that is months behind never.
+    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by this process. It takes precedence over the system clock, because a clock that is months ahead would always trigger a renewal, and one that is months behind never.
     fn due_in(&self, chance: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(names) = self.view.identity.borrow().names() else {
             return Duration::ZERO;
@@ -168,7 +165,7 @@ impl Setup {
         }
     }
 
-    /// Ends the manager, to be started again. Until then, users read why it had stopped.
+    /// Stops the manager so that it can be restarted. Until then, users still see why it had halted.
     async fn end(&mut self) {
         let running = self.running.lock().await.take();
         if let Some(running) = running {
@@ -182,20 +179,20 @@ impl Setup {
             is_starting: self.stored.is_some(),
             error: error.map(|error| chain(error)).unwrap_or_default(),
         };
-        // The other managers learn only why a manager does not start again.
+        // Only a failed restart of the manager is reported to the other managers.
         self.view
             .set_problem(Part::Role, duty.is_starting.then(|| duty.error.clone()));
         publish(&self.view.duty, duty);
     }
 
-    /// The swarm's state as this node's manager has it, all of it seen.
+    /// Subscribes to the swarm's state on this node's manager, with the current value marked as seen.
     fn state(&self) -> Option<watch::Receiver<Arc<ClusterState>>> {
         let mut state = self.view.manager.borrow().as_ref()?.state();
         state.mark_unchanged();
         Some(state)
     }
 
-    /// A new certificate that has worked once.
+    /// Fetches a new certificate, and verifies that it works.
     async fn fetch(&self) -> Result<Identity, RoleError> {
         let renewed = self.view.client.renew().await.map_err(RoleError::Renew)?;
         let now = self.view.credentials.clock.now_s();
@@ -206,7 +203,7 @@ impl Setup {
         if !is_better {
             return Err(RoleError::Ended);
         }
-        // Until it has worked, a crash leaves the old one.
+        // The certificate is stored only after this check, so a crash leaves the old one.
         self.view.client.prove(&renewed).await.map_err(RoleError::Prove)?;
         Ok(renewed)
     }
@@ -245,7 +242,7 @@ impl Setup {
         Ok(())
     }
 
-    /// What there is to do while nothing changes.
+    /// The idle step: retries storing the certificate, and applies the autolock setting.
     async fn keep(&mut self) -> Result<(), RoleError> {
         if self.is_unsaved {
             self.save().await?;
@@ -259,7 +256,7 @@ impl Setup {
             self.view.managers.borrow().roster.clone(),
             self.view.credentials.clock.clone(),
         );
-        // Held throughout: who ends the membership finds it here or not at all.
+        // Hold the lock throughout, so that a concurrent shutdown cannot miss a starting manager.
         let mut slot = self.running.lock().await;
         let started = skep_manager::promote(
             &self.state_dir,
@@ -280,20 +277,20 @@ impl Setup {
         Ok(())
     }
 
-    /// The API shows the manager when it knows the swarm's state.
+    /// Joins Raft. The manager is published to the API only once it has the swarm's state.
     async fn enter(&mut self) -> Result<(), RoleError> {
         let running = self.running.lock().await;
         let Some(running) = &*running else { return Ok(()) };
         let mut managers = self.view.managers.borrow().clone();
         let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
-        // A voter that only has another address may be the one that leads.
+        // A voter that only changed its address may itself be the leader.
         let own = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own);
         // The leader may have moved too. This step is then taken again with the leader's new address.
         let mut told = self.view.managers.subscribe();
         let has_news = async { told.wait_for(|now| now.addresses != listed).await.is_ok() };
-        // The managers refuse a node that was demoted meanwhile, and the node would go on asking them.
+        // The managers refuse a node that was demoted meanwhile, so it would retry forever.
         let mut desired = self.view.desired.subscribe();
         let has_other_role = |desired: &Desired| {
             let told = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
@@ -331,7 +328,7 @@ impl Setup {
         self.save().await
     }
 
-    /// Locks with the swarm's unlock key, or opens, as the swarm's spec says.
+    /// Encrypts the stored keys with the swarm's unlock key, or decrypts them, as the swarm's spec says.
     async fn relock(&mut self) -> Result<(), RoleError> {
         let manager = self.view.manager();
         let Some(manager) = manager else { return Ok(()) };
@@ -354,7 +351,7 @@ impl Setup {
     }
 }
 
-/// Waits for another word of the managers, another state, or the time.
+/// Waits for new assignments, a change of the swarm's state, or the timeout.
 async fn changed(
     desired: &mut watch::Receiver<Desired>,
     state: Option<watch::Receiver<Arc<ClusterState>>>,

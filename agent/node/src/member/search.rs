@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::common::View;
 
 const PROBES_PAUSE: Duration = Duration::from_secs(1);
-/// An ordinary change of the leader is over sooner, and asks no DNS server.
+/// Longer than a normal leader change, so that one causes no DNS queries.
 const NAMES_PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs for ever.
@@ -39,7 +39,7 @@ pub async fn run(view: View) {
     tokio::join!(by_probes, by_names);
 }
 
-/// Returns when the node had no session both before and after a pause.
+/// Returns once the node has had no session both before and after a delay.
 async fn wait_while_lost(view: &View, pause: Duration) {
     let mut link = view.link.subscribe();
     loop {
@@ -52,7 +52,7 @@ async fn wait_while_lost(view: &View, pause: Duration) {
     }
 }
 
-/// The session also knows earlier addresses of the managers. This node's manager does not, and another manager may be back at one.
+/// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which another manager may have returned.
 fn share_known(view: &View) {
     let Some(manager) = view.manager() else { return };
     for address in &view.managers.borrow().addresses {
@@ -60,7 +60,7 @@ fn share_known(view: &View) {
     }
 }
 
-/// Addresses that probes come from, but that the senders are not known by.
+/// Source addresses of probes that differ from their senders' known addresses.
 fn probe_sources(view: &View) -> Vec<IpAddr> {
     let network = view.network();
     network.map(|network| network.new_sources()).unwrap_or_default()
@@ -74,7 +74,7 @@ fn manager_names(view: &View) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Uses a thread of its own: the agent would wait for a blocking task when it ends, and a DNS server may be silent for long.
+/// Uses a dedicated thread. The agent's shutdown would wait for a blocking task, and a DNS lookup may hang for long.
 async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
     let look_up = move || {
@@ -88,7 +88,7 @@ async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     resolved.await.unwrap_or_default()
 }
 
-/// Tries the usual port, and the ports that the managers had.
+/// Tries the default port, and the ports that the managers had.
 async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
     let known = view.managers.borrow().addresses.clone();
     let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::common::View;
 
-/// A report is repeated at this interval until the node's items show it.
+/// A report is repeated at this interval until the node's assignments reflect it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(driver: Driver, view: View) {

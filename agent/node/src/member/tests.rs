@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::core::condition::{Condition, Part};
 
-/// Only keeps a test that fails from hanging.
+/// Only keeps a failing test from hanging.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 async fn start(directory: &Path, stored: Option<u64>) -> Member {

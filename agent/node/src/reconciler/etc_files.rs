@@ -25,7 +25,7 @@ use crate::core::hosts;
 
 const RESOLV_CONF: &str = "resolv.conf";
 const HOSTS: &str = "hosts";
-/// In `extra_hosts`, Docker replaces this word with an address of the node.
+/// In `extra_hosts`, Docker replaces this keyword with an address of the node.
 const HOST_GATEWAY: &str = "host-gateway";
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The container can write to its resolv.conf, so the agent limits how much of it is read.

@@ -5,10 +5,10 @@ use futures_util::StreamExt;
 use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use tokio::sync::mpsc;
 
-/// An event of a task's container, or why the stream of events broke.
+/// An event of a task's container, or the error that ended the event stream.
 pub type Event = Result<ContainerEvent, EngineError>;
 
-/// Starts to follow. The queue holds 256 events; when it is full the Engine's stream waits.
+/// Subscribes to the events. The queue holds 256 events; when it is full, the Engine's stream is not read.
 pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
     let stream = engine.events()?;
     let (sender, receiver) = mpsc::channel(256);
@@ -31,7 +31,7 @@ pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
     Ok(receiver)
 }
 
-/// The stream ended without an error: the Engine shut down.
+/// The error for a stream that ended cleanly, which means that the Engine shut down.
 pub fn ended() -> EngineError {
     EngineError::Unreachable {
         operation: "follow events of",

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::turns::Turns;
 
 const AT_A_TIME: usize = 8;
-/// An inspection that takes longer makes room for the next.
+/// An inspection that takes longer releases its permit.
 const LONGEST_TURN: Duration = Duration::from_secs(1);
 
 type Answer = Result<Option<Container>, EngineError>;
@@ -21,7 +21,7 @@ type Answer = Result<Option<Container>, EngineError>;
 pub struct Inspected {
     pub container_id: String,
     pub task_id: String,
-    /// The container's newest row in the Engine's list, if a list asked for the inspection.
+    /// The container's newest entry in the Engine's list, if a listing triggered the inspection.
     pub row: Option<Container>,
     /// `Ok(None)`: the container is gone.
     pub answer: Answer,
@@ -34,7 +34,7 @@ struct UnderWay {
     is_outdated: bool,
 }
 
-/// At most one inspection runs for each container. Dropping this ends all of them.
+/// At most one inspection runs for each container. Dropping this cancels all of them.
 pub struct Inspections {
     engine: Engine,
     turns: Arc<Turns>,
@@ -52,7 +52,7 @@ impl Inspections {
         }
     }
 
-    /// Inspects a container that has changed. If an inspection is under way, another follows it.
+    /// Inspects a container that has changed. If an inspection is in flight, another follows it.
     pub fn changed(&mut self, container_id: String, task_id: String) {
         match self.under_way.get_mut(&container_id) {
             Some(under_way) => under_way.is_outdated = true,
@@ -60,7 +60,7 @@ impl Inspections {
         }
     }
 
-    /// Inspects a container of the Engine's list, unless an inspection is under way.
+    /// Inspects a container from the Engine's list, unless an inspection is in flight.
     pub fn listed(&mut self, row: Container) {
         match self.under_way.get_mut(&row.id) {
             Some(under_way) => under_way.row = Some(row),
@@ -78,7 +78,7 @@ impl Inspections {
         under_way.map(|under_way| under_way.task_id.clone()).collect()
     }
 
-    /// Waits for a result, and returns all that are ready. `None`: no inspection is under way. Safe to cancel.
+    /// Waits for a result, and returns all that are ready. Returns `None` if no inspection is in flight. Cancel safe.
     pub async fn next(&mut self) -> Option<Vec<Inspected>> {
         let mut ended = vec![self.calls.join_next().await?];
         ended.extend(std::iter::from_fn(|| self.calls.try_join_next()));

@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use engine::{Fault, ScriptedEngine};
 
-/// Of the paused clock. Shorter than one call that hangs, where a test says "at once".
+/// Measured on the paused clock. Shorter than one hanging call, for tests that expect something "at once".
 const AT_ONCE: Duration = Duration::from_secs(5);
 const SOME_LISTS: Duration = Duration::from_secs(45);
-/// Long enough for a few calls that the Engine answers, and shorter than every timeout of a call.
+/// Long enough for a few successful Engine calls, and shorter than every call timeout.
 const MOMENT: Duration = Duration::from_secs(1);
 
 const CREATE: &str = "POST /containers/create";
@@ -157,7 +157,7 @@ async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
     let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
     sleep(AT_ONCE).await;
     assert!(node.view.statuses.borrow().is_empty());
-    // No event tells of this end.
+    // No event reports this exit.
     node.engine.script().states.insert("damaged".into(), "exited");
     let status = node.reaches("damaged", Failed, SOME_LISTS).await;
     assert_eq!(status.err, "task: non-zero exit (137)");

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub struct Turns {
     permits: Arc<Semaphore>,
-    /// A call that takes longer goes on without its turn: calls that hang must not stop all others.
+    /// A call that takes longer continues without its permit, so that hanging calls do not block all others.
     longest: Duration,
     /// How many calls wait to start a container.
     starting: watch::Sender<usize>,
@@ -18,7 +18,7 @@ pub struct Turns {
     front: Mutex<()>,
 }
 
-/// Ends when it is dropped, or when its time is over.
+/// A permit for one call. It is released when dropped, or when its timeout expires.
 pub struct Turn {
     _holder: AbortOnDropHandle<()>,
 }
@@ -33,7 +33,7 @@ impl Turns {
         }
     }
 
-    /// A turn in the order of arrival.
+    /// Acquires a permit in FIFO order.
     pub async fn next(&self) -> Turn {
         self.turn(self.permit().await)
     }
@@ -76,7 +76,7 @@ impl Turns {
     }
 }
 
-/// Counts while it lives.
+/// Increments a counter until it is dropped.
 struct Waiting<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Waiting<'a> {

@@ -35,36 +35,34 @@ use crate::io::{dynamic_ports, sockets};
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
-/// How long a container waits for the data plane to follow. Then it starts anyway: the tables come later.
+/// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow later.
 const TABLES_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Docker's word for an address that another container of the node has (moby daemon/libnetwork/ipamapi). The managers give out
-/// what a task had as soon as it has ended, and the Engine may still be taking its network down. (Of a port that is taken the
-/// system's words are `address already in use`.)
+/// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing down its network. (The error for a port in use is lower case: `address already in use`.)
 pub(super) const ADDRESS_TAKEN: &str = "Address already in use";
 
-/// How often a container's sockets are looked at.
+/// How often a container's sockets are polled.
 const LISTEN_TICK: Duration = Duration::from_millis(20);
 const DRAIN_TICK: Duration = Duration::from_millis(40);
 
-/// What came of an action.
+/// The result of an action.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Done, or someone was faster: look at the container (by id or name).
+    /// The action is done or no longer needed. The container with this id or name must be inspected.
     Look(String),
-    /// The task is over with this status.
+    /// The task has ended with this status.
     Ended {
         state: TaskState,
         message: &'static str,
         err: String,
     },
-    /// The task listens, or will not soon.
+    /// The task is listening, or the wait for that is over.
     Listens,
-    /// The task has no connection any more, or has had its time.
+    /// The task has no connections left, or its drain time is over.
     Drained,
     /// The gateway's container is on these networks.
     Connected(BTreeSet<String>),
-    /// The Engine or the network gave no answer: again after a while.
+    /// The Engine or the network did not respond. The action is retried after a backoff.
     Again { reason: String },
 }
 
@@ -79,7 +77,7 @@ pub struct Worker {
     /// Whether the Engine may have images of `skep test` or of the gateway.
     pub own_images: Mutex<bool>,
     pub gateway: GatewayFiles,
-    /// What the Engine is making or starting. Nothing that a node which leaves its swarm would not see may be left to it.
+    /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup misses no container.
     pub calls: TaskTracker,
 }
 
@@ -122,7 +120,7 @@ impl Worker {
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
-        // A slow registry must not hold up tasks whose image is here.
+        // The permit is taken after the pull, so that a slow registry does not delay tasks whose image is present.
         let _turn = self.turns.to_create().await;
         let _call = match self.call() {
             Ok(call) => call,
@@ -182,7 +180,7 @@ impl Worker {
         }
     }
 
-    /// To be held while the Engine makes or starts a container. None begins once the reconciler ends.
+    /// Returns a token to hold while the Engine creates or starts a container. Fails once the shutdown has begun.
     fn call(&self) -> Result<TaskTrackerToken, Outcome> {
         let call = self.calls.token();
         if self.view.shutdown.is_cancelled() {
@@ -192,7 +190,7 @@ impl Worker {
         Ok(call)
     }
 
-    /// A pull that fails matters only where the image is missing. One for a task that is no longer wanted is given up.
+    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled if the task is no longer desired.
     async fn fetch_image(&self, task: &TaskItem) -> Result<(), Outcome> {
         let spec = &task.spec.container;
         let present = self
@@ -226,7 +224,7 @@ impl Worker {
         self.view.desired.borrow().node_id.clone()
     }
 
-    /// Until the task is to stop, or gone.
+    /// Waits until the task should stop or is gone.
     async fn unwanted(&self, task_id: &str) {
         let leaving = |task: Option<&TaskItem>| task.is_none_or(|t| t.is_leaving());
         let mut desired = self.view.desired.subscribe();
@@ -235,7 +233,7 @@ impl Worker {
         }
     }
 
-    /// The container of an earlier, interrupted create is ours already.
+    /// Handles a name conflict. A container from an earlier, interrupted create of this task is adopted.
     async fn taken_name(&self, task: &TaskItem, desired: &Desired, error: EngineError) -> Outcome {
         match self.engine.container(&task.name(&desired.node_id)).await {
             Ok(Some(container)) if container.task_id == task.id => Outcome::Look(container.id),
@@ -246,7 +244,7 @@ impl Worker {
         }
     }
 
-    /// What the node adds to every task.
+    /// The node's settings that apply to every task.
     fn own_context(&self, desired: &Desired) -> NodeContext {
         let description = self.view.description.borrow().clone().unwrap_or_default();
         let platform = description.platform.unwrap_or_default();
@@ -263,7 +261,7 @@ impl Worker {
     async fn context(&self, task: &TaskItem, desired: &Desired) -> Result<NodeContext, Outcome> {
         let mut context = self.own_context(desired);
         if task.networks.is_empty() || !self.view.has_data_plane {
-            // The Engine's own bridge, as in Swarm.
+            // The task uses the Engine's default bridge, as in Swarm.
             return Ok(context);
         }
         if let Some(text) = clash(task, desired) {
@@ -290,7 +288,7 @@ impl Worker {
             context.networks.push((engine_id, Some(attachment.clone())));
         }
         if task.networks.iter().all(|network| network.addresses.is_empty()) {
-            // The node's DNS is reached through overlays.
+            // The node's DNS is reachable only through overlays.
             return Ok(context);
         }
         let directory = self.files.directory(&task.id);
@@ -299,7 +297,7 @@ impl Worker {
         Ok(context)
     }
 
-    /// The Engine's id of one of the task's networks.
+    /// Returns the Engine's id of one of the task's networks, and creates the local network if needed.
     async fn twin(
         &self,
         network: &Network,
@@ -318,7 +316,7 @@ impl Worker {
         }
     }
 
-    /// A network that comes up is waited for. While it fails, the task is better off on another node.
+    /// The task waits while the node's network is starting. If the start has failed, the task is rejected so that it can run on another node.
     fn no_network(&self) -> Outcome {
         match self.view.problem(Part::NetworkStart) {
             None => Outcome::Again {
@@ -328,7 +326,7 @@ impl Worker {
         }
     }
 
-    /// Secrets and configs, where the container can read them.
+    /// Writes the task's secrets and configs where the container can read them.
     async fn write_payloads(
         &self,
         task: &TaskItem,
@@ -350,7 +348,7 @@ impl Worker {
         placed.map_err(|error| rejected(chain(&error)))
     }
 
-    /// Whether the Engine is away (again later) or refuses the network (the task's error).
+    /// Handles a failure to create a local network. Retries if the Engine is down, and otherwise rejects the task.
     async fn no_twin(&self, text: String) -> Outcome {
         match self.engine.negotiate().await {
             Ok(()) => rejected(text),
@@ -366,7 +364,7 @@ impl Worker {
             let reason = "the allow list of the task's host ports is not in force yet".into();
             return Outcome::Again { reason };
         }
-        // A new volume exists only now, and an old one may have changed since the container was created.
+        // A new volume exists only from this point on, and an old one may have changed since the container was created.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
@@ -389,7 +387,7 @@ impl Worker {
                 self.untrack(task_id, &container_id).await;
                 Outcome::Look(container_id)
             }
-            // The Engine also answers 404 if one of the container's networks is gone.
+            // The Engine also responds with 404 if one of the container's networks is gone.
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
                 Outcome::Look(container_id)
             }
@@ -404,7 +402,7 @@ impl Worker {
         }
     }
 
-    /// Waits until the data plane enforces the task's allow list. It learns the numbers of dynamic ports from the managers.
+    /// Waits until the data plane enforces the task's allow list. The data plane learns the numbers of dynamic ports from the managers.
     async fn await_allow_list(&self, task_id: &str) {
         let has_list = self
             .view
@@ -451,7 +449,7 @@ impl Worker {
         matches!(self.engine.container(container_id).await, Ok(None))
     }
 
-    /// Has the gateway's container on the networks that its task has now. One that fails keeps it from no other.
+    /// Connects the gateway's container to its task's current networks. A failure on one network does not affect the others.
     async fn connect(&self, task_id: &str, container_id: &str, desired: &Desired) -> Outcome {
         let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
             return Outcome::Look(container_id.to_string());
@@ -475,14 +473,14 @@ impl Worker {
         }
     }
 
-    /// Has the kernel not follow the task's connections. Without that the task is slower, no more.
+    /// Disables connection tracking in the task's container. If that fails, the task is only slower.
     async fn untrack(&self, task_id: &str, container_id: &str) {
         if !self.view.desired.borrow().task(task_id).is_some_and(is_untracked) {
             return;
         }
         let failed = match self.engine.sandbox(container_id).await {
             Ok(Some(sandbox)) => nft::untrack(&sandbox).await.err().map(|error| chain(&error)),
-            // It has ended already.
+            // The container has already exited.
             Ok(None) => None,
             Err(error) => Some(chain(&error)),
         };
@@ -506,7 +504,7 @@ impl Worker {
             let mut tick = tokio::time::interval(LISTEN_TICK);
             loop {
                 tick.tick().await;
-                // Without its process there is nothing to wait for: look at what became of it.
+                // If the process is gone, there is nothing to wait for.
                 let Ok(sockets) = sockets::of_process(pid).await else {
                     return;
                 };
@@ -525,9 +523,7 @@ impl Worker {
         Outcome::Listens
     }
 
-    /// The container's own sockets show every connection to it, whichever node and whichever way it came from: through a
-    /// published port, a VIP or the task's own address. The flow tables would not: a VIP's flow is known to the client's node
-    /// alone. The first look waits a tick for what was under way when the last node took the task out of its tables.
+    /// Waits until the task has no connections, for at most `left`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
     async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.view.desired.borrow();
@@ -539,7 +535,7 @@ impl Worker {
                 tokio::time::sleep(DRAIN_TICK).await;
                 match sockets::of_process(pid).await {
                     Ok(sockets) if sockets.served > 0 && !is_dropped() => {}
-                    // Without its process nothing is left to wait for.
+                    // If the process is gone, there is nothing to wait for.
                     Ok(_) | Err(_) => return,
                 }
             }
@@ -568,7 +564,7 @@ impl Worker {
         }
     }
 
-    /// One at a time: a second one would take the name away from the first, which nobody would then remove.
+    /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag the first image, which would then never be removed.
     async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
         let mut may_be_there = self.own_images.lock().await;
         *may_be_there = true;
@@ -583,7 +579,7 @@ impl Worker {
         }
     }
 
-    /// They go with the last container that uses them.
+    /// Removes the built-in images once their last container is gone.
     async fn remove_own_images(&self) {
         let mut may_be_there = self.own_images.lock().await;
         if !*may_be_there {
@@ -615,7 +611,7 @@ impl Worker {
     }
 }
 
-/// Why no container can have the task's networks at once.
+/// Returns the reason if the task's networks cannot be combined in one container.
 fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
     if shares_sockets(task) && task.networks.len() > 1 {
         return Some(String::from(
@@ -629,7 +625,7 @@ fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
             .get(&n.network_id)
             .is_some_and(|n| n.ingress)
     };
-    // Its answers would leave by the other network's gateway.
+    // The container's replies would leave through the other network's gateway.
     (task.has_node_local_network() && task.networks.iter().any(is_ingress)).then(|| {
         String::from(
             "a container on a network of the node's own cannot be reached through the routing mesh: publish its ports with mode=host",
@@ -637,14 +633,13 @@ fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
     })
 }
 
-/// Whether the task is on the node's own network: what is open there says nothing of it.
+/// Whether the task is on the host network, where open sockets say nothing about the task.
 fn shares_sockets(task: &TaskItem) -> bool {
     let mut networks = task.networks.iter();
     networks.any(|n| predefined_name(&n.network_id) == Some("host"))
 }
 
-/// Whether nothing in the container can need the kernel to follow its connections: it is on overlays alone, and may have no
-/// firewall of its own.
+/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to have its own firewall.
 fn is_untracked(task: &TaskItem) -> bool {
     !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
 }
@@ -661,7 +656,7 @@ fn again(error: &EngineError) -> Outcome {
     Outcome::Again { reason: chain(error) }
 }
 
-/// The Engine's refusal ends the task; its silence does not.
+/// Ends the task if the Engine refused the request. Other errors are retried.
 fn refused(error: EngineError, end: impl Fn(String) -> Outcome) -> Outcome {
     match error {
         EngineError::Refused { message, .. } => end(message),

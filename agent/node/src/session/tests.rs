@@ -321,7 +321,7 @@ fn with_hanging_disk(test: impl AsyncFnOnce(Node, Client, std::sync::mpsc::Sende
     let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1);
     runtime.build().unwrap().block_on(async {
         let (node, client) = Node::with_task().await;
-        // The only blocking thread stands for the disk.
+        // The only blocking thread represents the disk.
         let (free, hanging) = std::sync::mpsc::channel();
         spawn_blocking(move || hanging.recv());
         client.events.send(complete(2, &task(Running))).await.unwrap();
@@ -330,7 +330,7 @@ fn with_hanging_disk(test: impl AsyncFnOnce(Node, Client, std::sync::mpsc::Sende
     });
 }
 
-/// Takes the place of [`settle`] while the disk hangs, because the paused clock then stands still.
+/// Replaces [`settle`] while the disk hangs, because the paused clock does not advance then.
 async fn let_others_run() {
     for _ in 0..100 {
         yield_now().await;

@@ -1,4 +1,4 @@
-//! Uses real sockets to test what the relay passes to the agent, and who answers while the agent is down.
+//! Uses real sockets to test what the relay forwards to the agent, and what responds while the agent is down.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// Answers each connection with a name and what it read first.
+/// Responds to each connection with `name` and the first bytes that it read.
 fn serve(path: &Path, name: &'static str) -> JoinHandle<()> {
     let listener = UnixListener::bind(path).unwrap();
     tokio::spawn(async move {

@@ -1,22 +1,22 @@
-//! What is known about one backup, and where a volume lies inside a backup.
+//! The metadata of a backup, and the path of each volume inside a backup.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-/// One snapshot of the repository. It has all of its volumes at one point in time.
+/// One snapshot in the repository. It captures all of its volumes at the same point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// The snapshot's id in restic.
     pub id: String,
-    /// The time of the data, in nanoseconds since 1970.
+    /// When the data was captured, in nanoseconds since 1970.
     pub at: i64,
-    /// The names of Docker volumes, and the absolute paths of folders.
+    /// The names of Docker volumes, and the absolute paths of directories.
     pub volumes: Vec<String>,
     /// The host name of the node that had the data.
     pub node: String,
-    /// The identities of the volumes. Empty for a snapshot that was made by hand.
+    /// The identities of the volumes. Empty for a manually created snapshot.
     pub identities: Vec<Identity>,
     /// The id of the swarm that made the backup.
     pub swarm: String,
@@ -26,7 +26,7 @@ pub struct Backup {
     pub added_bytes: u64,
 }
 
-/// Which volume of a swarm a part of a backup is.
+/// Identifies the swarm volume that a part of a backup came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub name: String,
@@ -39,7 +39,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic separates tags by commas.
+    /// Encodes the identity as `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic separates tags by commas.
     pub(super) fn encode(&self) -> String {
         let users = self.users.join("+");
         format!(
@@ -66,13 +66,13 @@ impl Backup {
         self.identities.iter().any(|identity| identity.id == volume_id)
     }
 
-    /// The beginning of the id, as restic shows it.
+    /// The id's prefix, as restic shows it.
     pub fn short_id(&self) -> &str {
         self.id.get(..8).unwrap_or(&self.id)
     }
 }
 
-/// A volume of a backup, and the local folder to read it from or to write it to.
+/// A volume of a backup, and the local directory to read it from or write it to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VolumeDir {
     pub volume: String,
@@ -80,7 +80,7 @@ pub struct VolumeDir {
     pub folder: PathBuf,
 }
 
-/// `/volumes/NAME` for a Docker volume, and `/folders/PATH` for a folder.
+/// Returns a volume's path inside a backup: `/volumes/NAME` for a Docker volume, and `/folders/PATH` for a directory.
 pub fn path_of(volume: &str) -> PathBuf {
     match volume.starts_with('/') {
         true => format!("/folders{volume}").into(),
@@ -94,12 +94,12 @@ pub fn volume_at(path: &str) -> Option<&str> {
     folder.or(path.strip_prefix("/volumes/"))
 }
 
-/// Counters that rise while work on a repository goes on.
+/// Progress counters of an operation on a repository.
 #[derive(Debug, Default)]
 pub struct Activity {
     /// The bytes of files that were read for a backup, or written from one.
     pub bytes: AtomicU64,
-    /// The files and the calls to the storage that have been handled.
+    /// The number of files and storage calls processed so far.
     pub steps: AtomicU64,
 }
 

@@ -1,8 +1,7 @@
 //! Reads and writes a repository in restic's format. This is the only file that uses `rustic_core`, whose interface changes with most
 //! releases. The format is described in restic's `doc/design.rst`.
 //!
-//! The library leaves out a file that it cannot read, and stores the backup without it. Skep must never do that. So [`Shared`] notes the
-//! first failure, and counts the files that were read to their end. Without all files, the snapshot is not written.
+//! The library skips a file that it cannot read, and stores the backup without it. Skep must never do that. So [`Shared`] records the first failure, and counts the files that were read completely. The snapshot is written only if all files were read.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
@@ -33,7 +32,7 @@ use crate::core::entry::{Kind, Time};
 use crate::core::wire::{Attributes, Xattr};
 use crate::error::Error;
 
-/// Snapshots without this tag are not Skep's.
+/// The tag that marks Skep's snapshots. Snapshots without it come from other tools.
 const SWARM_TAG: &str = "skep-swarm=";
 /// A snapshot has this tag for each of [`Backup::identities`].
 const VOLUME_TAG: &str = "skep-volume=";
@@ -45,7 +44,7 @@ const CHARACTER_DEVICE: u32 = 0o020_000;
 const BLOCK_DEVICE: u32 = 0o060_000;
 const SOCKET: u32 = 0o140_000;
 
-/// An open repository. After an error, it is of no more use.
+/// An open repository. It cannot be used again after an error.
 pub struct Repository {
     inner: rustic_core::Repository<OpenStatus>,
     shared: Arc<Shared>,
@@ -57,7 +56,7 @@ impl Repository {
         Ok(storage.read("config", None).map_err(Error::Backup)?.is_some())
     }
 
-    /// Makes a new repository. Fails if the storage has one, or the remains of one.
+    /// Creates a repository. Fails if the storage already contains one, or remnants of one.
     pub fn create(storage: Box<dyn Storage>, password: &str, activity: Arc<Activity>) -> Result<Self, Error> {
         if storage.list("snapshots").is_ok_and(|files| !files.is_empty()) {
             let location = storage.location();
@@ -79,7 +78,7 @@ impl Repository {
         Self::open(storage, &Credentials::password(password), "password", activity)
     }
 
-    /// `key` comes from [`Self::master_key`].
+    /// Opens the repository with a key from [`Self::master_key`].
     pub fn with_key(storage: Box<dyn Storage>, key: &str, activity: Arc<Activity>) -> Result<Self, Error> {
         let key =
             serde_json::from_str(key).map_err(|_| Error::Backup("the swarm's key is damaged".to_string()))?;
@@ -111,7 +110,7 @@ impl Repository {
         json!(self.inner.key()).to_string()
     }
 
-    /// Earlier passwords stay valid.
+    /// Adds a password. Earlier passwords stay valid.
     pub fn add_password(&self, password: &str) -> Result<(), Error> {
         self.shared
             .check(self.inner.add_key(password, &KeyOptions::default()))
@@ -130,7 +129,7 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Stores all files of the volumes, or no backup at all. `wanted` gives the timestamp, the node and the swarm.
+    /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the node and the swarm.
     pub fn save(self, wanted: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
         let items = source::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
@@ -154,7 +153,7 @@ impl Repository {
             snapshot.tags.add(format!("{VOLUME_TAG}{}", identity.encode()));
         }
         let mut options = BackupOptions::default();
-        // Size and time stamp do not show every change of a database's file. So all files are read.
+        // Size and timestamp do not reveal every change of a database file, so all files are read.
         (options.parent_opts.force, options.no_scan) = (true, true);
         let paths: Vec<PathBuf> = dirs.iter().map(|dir| path_of(&dir.volume)).collect();
         let files = Files(Arc::new(items), shared.clone());
@@ -166,12 +165,12 @@ impl Repository {
         backup_of(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
     }
 
-    /// Writes volumes of a backup into empty folders, and syncs them. Fails when fewer than `keep_free` bytes would stay free.
+    /// Restores volumes of a backup into empty directories, and syncs them. Fails if fewer than `keep_free` bytes would stay free.
     pub fn fetch(self, id: &str, dirs: &[VolumeDir], keep_free: u64) -> Result<(), Error> {
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
-        // A blob that was stored again is in the index twice, and only the checked index is sure to choose the intact pack.
+        // A blob that was stored again appears in the index twice. Only the checked index is guaranteed to choose the intact pack.
         let repository = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed(),
             false => self.inner.to_indexed_checked(),
@@ -185,9 +184,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the expired backups of `swarm`, and returns their number. Data that no backup needs is marked, and a call that comes at
-    /// least 23 hours later deletes it. No backup may be made meanwhile. `now` is in nanoseconds since 1970. The backups with
-    /// the ids in `keep` never expire.
+    /// Removes the expired backups of `swarm`, and returns their number. Unreferenced data is only marked, and is deleted by a call at least 23 hours later. No backup may run concurrently. `now` is in nanoseconds since 1970. The backups whose ids are in `keep` never expire.
     pub fn prune(self, swarm: &str, now: i64, keep: &[String]) -> Result<usize, Error> {
         // An expired backup may be the last one that can be restored.
         if let Some(pack) = self.hide_damaged_packs()?.first() {
@@ -217,7 +214,7 @@ impl Repository {
         Ok(ids.len())
     }
 
-    /// Returns the packs of the index that are missing or have a wrong size. If there are any, later lists have only the intact packs.
+    /// Returns the indexed packs that are missing or have the wrong size. If there are any, later listings contain only the intact packs.
     ///
     /// The library's checked index leaves out the packs that are not listed, so a backup stores their data again. But it fails on a
     /// truncated pack, and it adds packs without an index entry, which prune would delete. So both kinds are hidden from it.
@@ -283,14 +280,14 @@ fn backup_of(snapshot: &SnapshotFile) -> Option<Backup> {
     })
 }
 
-/// What the library's threads share. It is also their way to the storage.
+/// The state that the library's threads share. It is also the library's storage backend.
 struct Shared {
     storage: Box<dyn Storage>,
     activity: Arc<Activity>,
     failure: OnceLock<Error>,
-    /// The names that have yet to be listed, plus the files that have yet to be read to their end.
+    /// The number of entries still to be listed, plus the number of files still to be read completely.
     unread: AtomicUsize,
-    /// Replaces the list of packs in a damaged repository. See [`Repository::hide_damaged_packs`].
+    /// The pack list to use instead of the real one if the repository is damaged. See [`Repository::hide_damaged_packs`].
     intact_packs: OnceLock<Vec<(Id, u32)>>,
 }
 
@@ -299,7 +296,7 @@ impl Shared {
         RusticError::new(ErrorKind::Backend, self.failure.get_or_init(|| error).to_string())
     }
 
-    /// The first failure counts even if the library has ignored it.
+    /// Converts a result of the library. Returns the first recorded failure, even if the library ignored it.
     fn check<T>(&self, result: RusticResult<T>) -> Result<T, Error> {
         if let Some(failure) = self.failure.get() {
             return Err(failure.clone());
@@ -313,7 +310,7 @@ impl Shared {
         })
     }
 
-    /// After a failure, nothing more is written or removed.
+    /// Calls the storage, unless a failure was recorded. After a failure, nothing more is written or removed.
     fn call<T>(&self, call: impl FnOnce(&dyn Storage) -> Result<T, String>) -> RusticResult<T> {
         if let Some(failure) = self.failure.get() {
             return Err(self.fail(failure.clone()));
@@ -402,7 +399,7 @@ impl WriteBackend for Shared {
     }
 }
 
-/// The files of a backup that is being made.
+/// The files of the backup in progress.
 struct Files(Arc<Vec<Item>>, Arc<Shared>);
 
 impl ReadSource for Files {
@@ -476,7 +473,7 @@ impl Read for Reader {
     }
 }
 
-/// Leaves out what differs between two copies of the same files, so that unchanged directories take no new space.
+/// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that unchanged directories take no new space.
 fn node_of(item: &Item) -> Result<Node, Error> {
     let (entry, attributes, device) = (&item.entry, item.attributes()?, item.entry.kind.device);
     let unsupported = |reason| Error::Unsupported {
@@ -496,7 +493,7 @@ fn node_of(item: &Item) -> Result<Node, Error> {
         _ => (NodeType::File, 0),
     };
     let special = SPECIAL_BITS.iter().filter(|(linux, _)| entry.mode & linux != 0);
-    // restic cannot read a year that has more than four digits, or a sign.
+    // restic cannot parse a year that is negative or has more than four digits.
     let seconds = attributes
         .modified
         .seconds
@@ -582,7 +579,7 @@ fn attributes_of(meta: Metadata) -> Attributes {
     }
 }
 
-/// Writes the directory `root` with everything in it. The library's own restore only logs an owner or a mode that it cannot set.
+/// Restores the directory `root` recursively. The library's own restore is not used, because it only logs failures to set an owner or a mode.
 fn extract(
     repository: &rustic_core::Repository<IndexedFullStatus>,
     shared: &Shared,

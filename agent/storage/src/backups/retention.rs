@@ -1,5 +1,4 @@
-//! Decides which backups are removed. Days, weeks and months are those of UTC, and count only if they have a backup. So a volume that
-//! gets no new backups keeps its old ones.
+//! Decides which backups are removed. Days, weeks and months are in UTC, and count only if they contain a backup. So a volume that gets no new backups keeps its old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +8,13 @@ use jiff::tz::TimeZone;
 use super::record::Backup;
 
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
-/// All backups of this time are kept, so that a backup from before a risky change outlives the next night's backup.
+/// All backups younger than this are kept, so that a backup from before a risky change survives the next nightly backup.
 const RECENT: i64 = 2 * DAY;
 
-/// Numbers the day, the week or the month of a time.
+/// Maps a time to the number of its day, week or month.
 type Period = fn(i64) -> i64;
 
-/// The last backup is kept of each of this many periods. 1 January 1970 was a Thursday, and weeks begin on Monday.
+/// For each kind of period, the number of periods whose last backup is kept. Weeks begin on Monday, and 1 January 1970 was a Thursday.
 const KEPT: [(usize, Period); 3] = [
     (7, |at| at.div_euclid(DAY)),
     (4, |at| (at.div_euclid(DAY) + 3).div_euclid(7)),
@@ -30,7 +29,7 @@ fn month(at: i64) -> i64 {
 /// The backups of `swarm` that none of their volumes needs any more. `now` is in nanoseconds since 1970.
 pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Backup> {
     let mut old: Vec<&Backup> = backups.iter().filter(|backup| backup.swarm == swarm).collect();
-    // A backup from the future must not push out real ones.
+    // A backup with a future timestamp must not displace real ones.
     old.retain(|backup| backup.at <= now);
     old.sort_by_key(|backup| std::cmp::Reverse(backup.at));
     let mut histories: BTreeMap<(&str, &str), Vec<&Backup>> = BTreeMap::new();

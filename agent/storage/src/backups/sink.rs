@@ -1,4 +1,4 @@
-//! Writes the files of a backup into an empty folder. The backup is not trusted: no name or link in it leads out of the folder.
+//! Writes the files of a backup into an empty directory. The backup is not trusted: no name or link in it can escape the directory.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use crate::io::attributes;
 use crate::io::folder::{Folder, make};
 use crate::io::size::disk_space_of;
 
-/// A run of zeros of this length becomes a hole.
+/// A block of zeros of this size, in bytes, is written as a hole.
 const BLOCK: usize = 16 << 10;
 static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
@@ -38,7 +38,7 @@ impl<'a> Sink<'a> {
         })
     }
 
-    /// The path of a name from the backup.
+    /// Joins a name from the backup to its parent's path. Fails if the name is invalid.
     pub fn join(parent: &[u8], name: &[u8]) -> Result<Vec<u8>, Error> {
         let joined = path::join(parent, name);
         match !name.is_empty() && !name.contains(&b'/') && path::is_valid(&joined) {
@@ -50,7 +50,7 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Fails if the name exists.
+    /// Creates a file of this kind. Fails if the name exists.
     pub fn make(&self, path: &[u8], kind: &Kind) -> Result<(), Error> {
         self.reserve(0)?;
         let (parent, name) = path::split(path);
@@ -75,7 +75,7 @@ impl<'a> Sink<'a> {
         linked.map_err(|errno| self.error("link", path, errno))
     }
 
-    /// Lets `produce` write the content of a new file, which must come to `size` bytes.
+    /// Calls `produce` to write the content of a new file. The content must be exactly `size` bytes.
     pub fn fill(
         &self,
         path: &[u8],
@@ -104,7 +104,7 @@ impl<'a> Sink<'a> {
         fs::ftruncate(&content.file, size).map_err(|errno| self.error("resize", path, errno))
     }
 
-    /// A directory gets its attributes after its contents, which would change its time stamp and inherit its ACL.
+    /// Sets a file's attributes. Call this for a directory after writing its contents, which would otherwise change its timestamp and inherit its ACL.
     pub fn describe(&self, path: &[u8], wanted: &Attributes) -> Result<(), Error> {
         self.activity.add(0);
         let handle = self.folder.find(path).map_err(self.folder.error("open", path))?;
@@ -141,7 +141,7 @@ pub struct Content<'a> {
     path: &'a [u8],
     file: File,
     length: u64,
-    /// The producer may pass on only an error of its own.
+    /// The last write error. It is kept here because the producer may replace it with an error of its own.
     failure: Option<Error>,
 }
 

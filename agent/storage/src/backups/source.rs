@@ -1,4 +1,4 @@
-//! Lists and opens the files that go into a backup. No program may change the folders meanwhile.
+//! Lists and opens the files to back up. No program may change the directories meanwhile.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -19,17 +19,17 @@ use crate::io::folder::Folder;
 use crate::io::scan::scan;
 use crate::options::Options;
 
-/// The bytes of holes that one backup may have. The library reads and hashes holes as zeros, and other backups of the node wait meanwhile.
+/// The max total size of holes in one backup, in bytes. The library reads and hashes holes as zeros, which delays the node's other backups.
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
-/// A file of any kind.
+/// A file of any kind that is backed up.
 #[derive(Clone)]
 pub struct Item {
     /// The absolute path inside the backup.
     pub path: PathBuf,
     pub entry: Entry,
     folder: Arc<Folder>,
-    /// The path inside `folder`.
+    /// The path relative to the volume's directory.
     inside: Vec<u8>,
 }
 
@@ -61,7 +61,7 @@ impl Item {
     }
 }
 
-/// Fails if the files have more than [`MAX_HOLE_BYTES`] of holes together. The error names the file with the most.
+/// Fails if the holes of all files exceed [`MAX_HOLE_BYTES`]. The error names the file with the most hole bytes.
 fn check_holes(items: &[Item]) -> Result<(), Error> {
     let holes = items
         .iter()
@@ -80,7 +80,7 @@ fn check_holes(items: &[Item]) -> Result<(), Error> {
     }
 }
 
-/// All files of the parts. A directory is followed by its contents, which are sorted by name.
+/// Lists all files of the volumes. Each directory is followed by its contents, sorted by name.
 pub fn list(dirs: &[VolumeDir]) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
     for dir in dirs {

@@ -1,4 +1,4 @@
-//! The place that holds a repository's files, and the kind of place that is a folder.
+//! The storage backend of a repository, and its implementation for a local directory.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 
-/// Names have parts that are separated by `/`. Each error is a whole clause for users.
+/// Stores a repository's files. Names consist of components separated by `/`. Each error is a complete user-facing clause.
 pub trait Storage: Send + Sync + 'static {
-    /// The place, for users.
+    /// The storage's location, for messages.
     fn location(&self) -> String;
-    /// The last part of the name, and the size, of each file at any depth below `folder`.
+    /// Lists the base name and size of each file at any depth below `dir`.
     fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String>;
-    /// Reads a file or a part of it. `None`: there is no such file.
+    /// Reads a file or a part of it. Returns `None` if the file does not exist.
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
-    /// The file appears whole or not at all, and is durable when this returns.
+    /// Writes a file atomically. The file is durable when this returns.
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String>;
-    /// A missing file is no error.
+    /// Removes a file. A missing file is not an error.
     fn remove(&self, name: &str) -> Result<(), String>;
     /// Whether [`Storage::remove`] is allowed.
     fn may_remove(&self) -> Result<bool, String>;
 }
 
-/// A folder of this host, such as the mount point of an NFS export.
+/// A directory on this host, such as the mount point of an NFS export.
 pub struct FolderStorage(pub PathBuf);
 
 fn text(error: FileError) -> String {
@@ -73,7 +73,7 @@ impl Storage for FolderStorage {
     }
 
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
-        // If the file system was unmounted meanwhile, the backup must not go on in the empty mount point.
+        // If the file system was unmounted meanwhile, the backup must not continue in the empty mount point.
         if name != "config" && !name.starts_with("keys/") {
             let config = self.0.join("config");
             fs::metadata(&config).on_file("look at", &config).map_err(text)?;

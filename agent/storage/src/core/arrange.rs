@@ -1,7 +1,6 @@
-//! Plans the changes that give the target the same names as the source.
+//! Plans the changes that give the target the same directory tree as the source.
 //!
-//! A file that was renamed on the source keeps its copy on the target, so its data does not travel again. While the old names are
-//! removed, such a copy has a hard link in a temporary directory. That works for any set of renames, even for names that were swapped.
+//! A file that was renamed on the source keeps its copy on the target, so its data is not sent again. While the old names are removed, a hard link in a temporary directory keeps that copy alive. This works for any set of renames, even for swapped names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem;
@@ -11,13 +10,13 @@ use super::path;
 use super::replica::{File, Replica};
 use super::wire::Body;
 
-/// The name of the temporary directory begins with this.
+/// The name prefix of the temporary directory for renamed files.
 pub const PARKING_PREFIX: &str = ".skep-renamed";
 
 pub struct Arrangement<'a> {
     /// The changes for the target, in order.
     pub changes: Vec<(Vec<u8>, Body)>,
-    /// For each file of the replica, the first name and the entry of its source.
+    /// For each file of the replica, the first name and the entry of its source file.
     pub sources: Vec<(&'a [u8], &'a Entry)>,
 }
 
@@ -45,7 +44,7 @@ pub fn arrange<'a>(replica: &mut Replica, tree: &'a Tree) -> Arrangement<'a> {
         file.kind = entry.kind.clone();
         file.source = Some(entry.stamp.inode);
     }
-    // A new or removed name changes the time stamps of its directory.
+    // Adding or removing a name changes the timestamps of its directory.
     for (changed, _) in &changes {
         if let Some(parent) = names.get(path::split(changed).0) {
             files[*parent].attributes = None;
@@ -57,8 +56,7 @@ pub fn arrange<'a>(replica: &mut Replica, tree: &'a Tree) -> Arrangement<'a> {
 
 type Names = BTreeMap<Vec<u8>, usize>;
 
-/// Chooses for each file of the replica the source file that it becomes a copy of: the file that it was copied from, or else a file
-/// with one of its names. Directories have no hard links, so they match by name only.
+/// Matches each file of the replica to a source file: preferably the file that it was copied from, or else a file with one of its names. Directories cannot be hard-linked, so they match by name only.
 fn match_files(replica: &Replica, names: &Names, sources: &[(&[u8], &Entry)]) -> Vec<Option<usize>> {
     let movable = replica
         .files
@@ -92,7 +90,7 @@ fn plan(old: &Names, new: &Names, successors: &[Option<usize>], kinds: &[&Kind])
         old.get(path)
             .is_some_and(|file| successors[*file].is_some_and(|next| new.get(path) == Some(&next)))
     };
-    // For each new file, a name under which the target has it.
+    // For each new file, a path at which it already exists on the target.
     let mut known: Vec<Option<Vec<u8>>> = vec![None; kinds.len()];
     for (path, file) in new.iter().filter(|(path, _)| stays(path)) {
         known[*file] = Some(path.clone());

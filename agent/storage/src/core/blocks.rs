@@ -1,7 +1,6 @@
 //! The hashes of a file's blocks, and which blocks differ.
 //!
-//! Databases write pages in place, so blocks have fixed borders. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 %
-//! of the file. Files are read in spans of 64 blocks.
+//! Databases write pages in place, so blocks have fixed boundaries. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 % of the file. Files are read in spans of 64 blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,11 +14,11 @@ pub const SPAN: u64 = (BLOCK * BLOCKS_IN_SPAN) as u64;
 
 /// The first 128 bits of BLAKE3.
 pub type Hash = u128;
-/// Stands for a block that lies wholly in a hole of a sparse file.
+/// The placeholder hash of a block that lies entirely in a hole of a sparse file.
 pub const HOLE: Hash = 0;
-/// Stands for a block with unknown contents. It differs from every real hash.
+/// The placeholder hash of a block with unknown contents. It differs from every real hash.
 const UNKNOWN: Hash = 1;
-/// Stands for a block that was not read, because it has not changed. [`Blocks::complete`] replaces this value.
+/// The placeholder hash of a block that was not read because it is unchanged. [`Blocks::complete`] replaces this value.
 pub const UNREAD: Hash = 2;
 /// The hash of a full block of zeros.
 pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
@@ -30,10 +29,10 @@ pub fn hash(data: &[u8]) -> Hash {
     Hash::from_le_bytes(first)
 }
 
-/// Some blocks of a file: for the number of a span, one bit for each of its blocks.
+/// A set of blocks of a file. Maps each span number to a bitmap with one bit per block.
 pub type Marks = BTreeMap<u64, u64>;
 
-/// The blocks that hold these bytes, as entries of [`Marks`].
+/// Returns the blocks that cover this byte range, as entries of [`Marks`].
 pub fn marks_of(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
     const WIDTH: u64 = BLOCKS_IN_SPAN as u64;
     let (first, end) = (bytes.start / BLOCK as u64, bytes.end.div_ceil(BLOCK as u64));
@@ -46,24 +45,24 @@ pub fn marks_of(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> 
     })
 }
 
-/// Adds the blocks that hold these bytes.
+/// Marks the blocks that cover this byte range.
 pub fn mark(marks: &mut Marks, bytes: &Range<u64>) {
     marks_of(bytes).for_each(|(span, bits)| *marks.entry(span).or_default() |= bits);
 }
 
-/// The size of the blocks in bytes.
+/// Returns the total size of the marked blocks, in bytes.
 pub fn marked_bytes<'a>(bits: impl IntoIterator<Item = &'a u64>) -> u64 {
     bits.into_iter()
         .map(|bits| u64::from(bits.count_ones()) * BLOCK as u64)
         .sum()
 }
 
-/// The hashes of one file, by the number of the span. Holes at the end of a span, and spans that are only a hole, take no memory.
+/// The block hashes of one file, by span number. Holes at the end of a span, and spans that are entirely a hole, take no memory.
 #[derive(Debug, Default)]
 pub struct Blocks(BTreeMap<u64, Vec<Hash>>);
 
 impl Blocks {
-    /// The hashes of a span, with the stored hash in the place of each [`UNREAD`].
+    /// Returns the hashes of a span, with each [`UNREAD`] replaced by the stored hash.
     pub fn complete(&self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
         let stored = self.0.get(&span).map_or(&[][..], Vec::as_slice);
         let complete = |(block, hash): (usize, &Hash)| match *hash {
@@ -87,7 +86,7 @@ impl Blocks {
         self.0.extract_if(spans, |_, _| true).count() > 0
     }
 
-    /// Follows `ftruncate` from one size in bytes to another.
+    /// Updates the hashes after an `ftruncate`. Both sizes are in bytes.
     pub fn resize(&mut self, from: u64, to: u64) {
         let kept = from.min(to);
         self.clear(kept.div_ceil(SPAN)..u64::MAX);
@@ -96,7 +95,7 @@ impl Blocks {
         };
         let rest = (kept % SPAN) as usize;
         hashes.truncate(rest.div_ceil(BLOCK));
-        // The block on the border was cut, or has grown by zeros.
+        // The block at the boundary was truncated, or extended with zeros.
         if let Some(border) = hashes.get_mut(rest / BLOCK).filter(|hash| **hash != HOLE) {
             *border = UNKNOWN;
         }
@@ -120,7 +119,7 @@ pub fn memory_of_span(hashes: &[Hash]) -> u64 {
     }
 }
 
-/// What a run of blocks must become.
+/// The content to write to a run of blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
     Data,

@@ -1,4 +1,4 @@
-//! What a scan learns about each name in a folder.
+//! The metadata that a scan collects for each directory entry.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -38,7 +38,7 @@ impl Kind {
     }
 }
 
-/// A time stamp since 1970.
+/// A timestamp, relative to the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct Time {
     #[prost(sint64, tag = "1")]
@@ -47,7 +47,7 @@ pub struct Time {
     pub nanos: u32,
 }
 
-/// Identifies a file under all its names. File systems reuse numbers, so the time of birth is a part of the identity.
+/// Identifies a file across all its hard links. File systems reuse inode numbers, so the identity includes the birth time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inode {
     pub device: u64,
@@ -55,11 +55,11 @@ pub struct Inode {
     pub born: Time,
 }
 
-/// The values that show a change of a file. Programs can set `modified`, but not `changed` (the ctime).
+/// The values that reveal whether a file has changed. Programs can set `modified`, but not `changed` (the ctime).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     pub inode: Inode,
-    /// In bytes. It is 0 for everything but regular files.
+    /// The size in bytes. It is 0 for everything but regular files.
     pub size: u64,
     pub modified: Time,
     pub changed: Time,
@@ -85,10 +85,10 @@ impl Entry {
     }
 }
 
-/// All entries of a folder by path. A directory comes before its contents.
+/// All entries of a directory tree, by path. A directory comes before its contents.
 pub type Tree = BTreeMap<Vec<u8>, Entry>;
 
-/// An estimate of the bytes of memory that a name takes in all lists of a pass together.
+/// Estimates the memory, in bytes, that one name takes across all data structures of a pass.
 pub fn memory_of_name(path: &[u8]) -> u64 {
     1024 + 4 * path.len() as u64
 }

@@ -1,7 +1,6 @@
-//! The names and attributes of all files in a copy. The target of a copy keeps them in this list, and not as a real tree, so it can
-//! change all of them at once. It also never holds a setuid program or a device of the source.
+//! The names and attributes of all files on a standby. The standby keeps them in this index instead of a real directory tree, so it can change all of them atomically. It also never has to create the source's setuid programs or device files.
 //!
-//! A name is the number of its folder, followed by the path in that folder: `0`, `0/base`, `1/wal`.
+//! A name is the number of its root directory, followed by the path inside that directory: `0`, `0/base`, `1/wal`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,7 @@ use super::path;
 use super::wire::{Attributes, Xattr};
 use crate::error::Error;
 
-/// Identifies a file under all its names. An id is never used twice, and is never 0.
+/// Identifies a file across all its hard links. An id is never reused, and is never 0.
 pub type Id = u64;
 
 #[derive(Clone, PartialEq, Message)]
@@ -28,7 +27,7 @@ pub struct File {
     pub checksum: u64,
 }
 
-/// The bytes of memory that an extended attribute takes beside its name and value: two vectors, and the allocator's overhead for each.
+/// The memory that an extended attribute takes in addition to its name and value, in bytes: two vectors, and the allocator's overhead for each.
 const XATTR_OVERHEAD: usize = size_of::<Xattr>() + 2 * 32;
 
 impl File {
@@ -41,10 +40,10 @@ impl File {
     }
 }
 
-/// Each name's parent is a directory in the index, so no name leads through a symbolic link.
+/// The parent of each name is a directory in the index, so no name traverses a symbolic link.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Index {
-    /// A directory comes before its contents.
+    /// The file id of each name. A directory comes before its contents.
     pub names: BTreeMap<Vec<u8>, Id>,
     pub files: BTreeMap<Id, File>,
 }
@@ -64,12 +63,12 @@ pub struct Difference {
 struct Name {
     #[prost(bytes = "vec", tag = "1")]
     name: Vec<u8>,
-    /// 0 removes the name.
+    /// The id of the file, or 0 to remove the name.
     #[prost(uint64, tag = "2")]
     id: Id,
 }
 
-/// The name of a path in the folder with this number.
+/// Returns the name of a path inside the root directory with this number.
 pub fn name(folder: usize, path: &[u8]) -> Vec<u8> {
     match path {
         b"" => folder.to_string().into_bytes(),
@@ -78,7 +77,7 @@ pub fn name(folder: usize, path: &[u8]) -> Vec<u8> {
 }
 
 impl Index {
-    /// The paths and files of one folder. The folder itself comes first.
+    /// Iterates over the paths and files of one root directory, starting with the directory itself.
     pub fn of_folder(&self, folder: usize) -> impl Iterator<Item = (&[u8], Id, &File)> {
         let root = name(folder, b"");
         let (skipped, end) = (root.len() + 1, [&root[..], b"0"].concat());
@@ -120,7 +119,7 @@ impl Index {
         self.files.extract_if(.., |id, _| !named.contains(id)).collect()
     }
 
-    /// The bytes in all files. Holes count, too.
+    /// The total size of all files in bytes, including holes.
     pub fn bytes(&self) -> u64 {
         self.files
             .values()

@@ -1,9 +1,9 @@
-//! Paths inside a folder. A path is bytes: names joined by `/`. The folder itself has the empty path.
+//! Paths relative to a root directory. A path is a byte string of names joined by `/`. The root itself has the empty path.
 
-/// The longest path in bytes. The kernel limits only the path of one call, so a folder can hold longer paths than `PATH_MAX`.
+/// The max length of a path, in bytes. The kernel only limits the path of a single call, so a directory can contain paths longer than `PATH_MAX`.
 pub const MAX_LENGTH: usize = 16 << 10;
 
-/// Whether the path names the folder or something in it, in the only way to write that path.
+/// Whether the path is in canonical form, and refers to the root directory or something inside it.
 pub fn is_valid(path: &[u8]) -> bool {
     let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
     path.is_empty() || path.len() <= MAX_LENGTH && path.split(|byte| *byte == b'/').all(is_name)
@@ -17,7 +17,7 @@ pub fn join(parent: &[u8], name: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The parent's path and the last name.
+/// Splits a path into the parent's path and the last component.
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (&path[..slash], &path[slash + 1..]),
@@ -25,7 +25,7 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// The path for a message: in quotes, without control characters, and only its end if it is long.
+/// Formats a path for a message: quoted, with control characters escaped, and shortened to its end if it is long.
 pub fn show(path: &[u8]) -> String {
     if path.is_empty() {
         return "the folder".to_string();

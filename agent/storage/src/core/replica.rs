@@ -1,7 +1,6 @@
-//! What the sender knows of the target's folder: its names, its files, and the hashes of their blocks.
+//! The sender's model of the target's directory: its names, its files, and the hashes of their blocks.
 //!
-//! The sender updates the replica with each change that it sends. A change that the target cannot apply ends the session, so the
-//! replica is never wrong in a session that goes on.
+//! The sender updates the replica with each change that it sends. If the target cannot apply a change, the session ends. So the replica is always accurate in a live session.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -20,14 +19,13 @@ pub struct File {
     pub blocks: Blocks,
     /// The file on the source that this file is a copy of.
     pub source: Option<Inode>,
-    /// Set if the contents equal those of the source for as long as the source has this stamp.
+    /// If set, the contents equal the source's for as long as the source file has this stamp.
     pub settled: Option<Stamp>,
-    /// Set if the contents equal those of this source, except for the spans that the kernel's trace names.
+    /// If set, the contents equal those of this source file, except for the spans that the kernel's trace reports as written.
     pub tracked: Option<Inode>,
-    /// Since when the contents rely on that trace, by `io::pages::now`.
+    /// The time (by `io::pages::now`) since which the contents have relied on that trace.
     pub partly_read_since: Option<Duration>,
-    /// The hash of the attributes and the access time that were sent last. A change of the contents resets it, because such a change
-    /// also sets the target's time stamps and can remove setuid bits.
+    /// The hash of the attributes, and the access time, that were last sent. A change of the contents resets this field, because such a change also updates the target's timestamps and can clear setuid bits.
     pub attributes: Option<(Hash, Time)>,
     /// Whether the standby has the checksum of the current contents.
     pub has_checksum: bool,
@@ -46,7 +44,7 @@ impl File {
                 .is_some_and(|(_, accessed)| accessed == source.accessed)
     }
 
-    /// Notes a change of the contents, after which the attributes and the checksum must be sent again.
+    /// Records a change of the contents, after which the attributes and the checksum must be sent again.
     pub fn mark_changed(&mut self) {
         self.attributes = None;
         self.has_checksum = false;
@@ -66,7 +64,7 @@ pub struct Replica {
     /// For each path, an index into `files`.
     pub names: BTreeMap<Vec<u8>, usize>,
     pub files: Vec<File>,
-    /// The estimated bytes of memory in use, and their limit.
+    /// The estimated memory usage and its limit, in bytes.
     memory: u64,
     limit: u64,
 }
@@ -116,7 +114,7 @@ impl Replica {
         Ok(old)
     }
 
-    /// Counts the memory anew, after names and files have changed.
+    /// Recomputes the memory usage after names and files have changed.
     pub fn count_memory(&mut self) -> Result<(), Error> {
         self.use_memory(self.estimate_memory(), self.memory)
     }

@@ -1,4 +1,4 @@
-//! Reads the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed. `io/pages.rs` gets the trace.
+//! Parses the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed. `io/pages.rs` collects the trace.
 //!
 //! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or through `mmap`. Further writes to a
 //! dirty folio are not reported. A direct write (`O_DIRECT`, as from MySQL) is reported when it begins and, from Linux 6.4 on, when it
@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use super::blocks::{Marks, mark, marks_of};
 
-/// The names of the event for a dirty folio, from Linux 5.17 on and before (mm/page-writeback.c, `folio_account_dirtied`).
+/// The name of the dirty-folio event: first for Linux 5.17 and later, then for earlier versions (mm/page-writeback.c, `folio_account_dirtied`).
 pub const DIRTY: [&str; 2] = [
     "writeback/writeback_dirty_folio",
     "writeback/writeback_dirty_page",
 ];
-/// The start of a direct write or of a write through DAX, and its condition: `IOMAP_WRITE` or `IOMAP_ZERO`, with `IOMAP_DIRECT` or
-/// `IOMAP_DAX` (include/linux/iomap.h).
+/// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
 pub const DIRECT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
-/// Events that are used only if the kernel has all of their group. Without its group, a file system fails the self-test.
+/// Groups of optional events. A group is used only if the kernel has all its events. A file system whose group is missing fails the self-test.
 pub const GROUPS: [&[&str]; 4] = [
     &[
         "ext4/ext4_truncate_enter",
@@ -41,32 +40,32 @@ pub const GROUPS: [&[&str]; 4] = [
     &["xfs/xfs_exchrange_before"],
     &[DIRECT_END],
 ];
-/// The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
+/// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
 pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
-/// A bypass or a direct write has surely ended this long after it began.
+/// A bypass or a direct write is assumed to have ended this long after it began.
 const DISTRUST: Duration = Duration::from_secs(60);
-/// More direct writes without a reported end count as a bypass. This limits the memory.
+/// The max number of tracked direct writes without a reported end. Further writes count as a bypass, which bounds memory use.
 const MAX_UNFINISHED: usize = 1 << 16;
-/// A direct write of more bytes counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
+/// A direct write larger than this counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
-/// The kernel reports a folio just before a sync can find it. So a folio that was reported this recently may stay dirty.
+/// A folio that was reported within this time may stay dirty after a sync, because the kernel reports a folio just before a sync can find it.
 const FRESH: Duration = Duration::from_millis(100);
 
-/// Inode numbers come without their device. A file of the same number on another device only causes needless reading.
+/// A trace event. Inodes are identified without their device, so a file with the same number on another device only causes unnecessary reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     File {
         inode: u64,
         change: Change,
     },
-    /// The kernel has dropped events, or the line is unknown.
+    /// The kernel has dropped events, or the line could not be parsed.
     Lost,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The number of the folio's first page in the file.
+    /// A folio became dirty. The value is the index of its first page in the file.
     Dirty(u64),
     /// A direct write of these bytes has begun.
     Began(Range<u64>),
@@ -87,15 +86,14 @@ pub fn parse(line: &str) -> Event {
             return Some((after(" ino=")?, Change::Dirty(after(" index=")?)));
         }
         let change = if line.starts_with("iomap_iter:") && line.contains(" flags WRITE|DIRECT") {
-            // The first event of a write at the file's start has the length 0 (`iomap_length` in include/linux/iomap.h). The write's end
-            // tells the true length. Kernels that report no end report each piece of the write.
+            // The first event of a write at offset 0 has the length 0 (`iomap_length` in include/linux/iomap.h). The end event gives the true length. Kernels without end events report each chunk of the write.
             let (start, length) = (after(" pos ")?, after(" length ")?);
             Change::Began(start..start.checked_add(length)?.max(1))
         } else if line.starts_with("iomap_dio_complete:") {
             // The offset has been advanced already. A negative result is an error.
             match (after(" offset ")?, after(" error "), after(" ret ")) {
                 (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
-                // The program tries again after EAGAIN, and the write stays unfinished until then.
+                // The program retries after EAGAIN, and the write stays unfinished until then.
                 _ if line.contains(" error -11 ") => Change::Ended(0..0),
                 _ => Change::Bypass,
             }
@@ -107,20 +105,19 @@ pub fn parse(line: &str) -> Event {
     read().map_or(Event::Lost, |(inode, change)| Event::File { inode, change })
 }
 
-/// What has happened to one file. Times count from any fixed moment.
+/// The traced writes to one file. Times are relative to an arbitrary fixed instant.
 pub struct Writes {
     /// The reported blocks of each span (see [`Marks`]), and when the last of them was reported.
     spans: BTreeMap<u64, (u64, Duration)>,
-    /// The direct writes without a reported end, by the offset at which they end: their first byte, and when they began.
+    /// The direct writes without a reported end. Maps each write's end offset to its start offset and start time.
     unfinished: BTreeMap<u64, (u64, Duration)>,
-    /// Until then, the start of a direct write counts as a bypass.
+    /// Until this time, the start of a direct write counts as a bypass.
     is_new_until: Duration,
     unknown_until: Option<Duration>,
 }
 
 impl Writes {
-    /// `has_end_events`: the kernel has [`DIRECT_END`]. Without it, a direct write that began just before `now` is never reported. So a file that
-    /// gets direct writes is read completely until that write has surely ended.
+    /// `has_end_events` says whether the kernel has [`DIRECT_END`]. Without that event, a direct write that began just before `now` is never reported. So a file that gets direct writes is read completely until such a write must have ended.
     pub fn new(now: Duration, has_end_events: bool) -> Writes {
         Writes {
             spans: BTreeMap::new(),
@@ -161,7 +158,7 @@ impl Writes {
         }
     }
 
-    /// The blocks that may have changed. `None`: any block may have.
+    /// Returns the blocks that may have changed, or `None` if any block may have.
     pub fn marks(&self) -> Option<Marks> {
         let mut marks: Marks = self
             .spans
@@ -174,7 +171,7 @@ impl Writes {
         self.unknown_until.is_none().then_some(marks)
     }
 
-    /// The caller next writes all dirty pages to disk, and then reads what [`Writes::marks`] has named.
+    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that [`Writes::marks`] returned.
     pub fn reset(&mut self, now: Duration) {
         self.spans.retain(|_, (_, reported)| now < *reported + FRESH);
         self.unfinished.retain(|_, (_, began)| now < *began + DISTRUST);
@@ -182,8 +179,7 @@ impl Writes {
     }
 }
 
-/// The bytes that a folio may have, because the event does not tell its size. A folio begins at a multiple of its size. It is at most
-/// as large as a huge page, which has one page for each entry of a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
+/// Returns the largest byte range that a folio may cover, because the event does not include its size. A folio is aligned to its size. It is at most as large as a huge page, which has one page for each entry of a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
 fn folio(page: u64, page_bytes: u64) -> Range<u64> {
     let pages = 1 << page.trailing_zeros().min((page_bytes / 8).ilog2());
     page.saturating_mul(page_bytes)..page.saturating_add(pages).saturating_mul(page_bytes)

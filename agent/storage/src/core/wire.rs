@@ -1,18 +1,16 @@
 //! The wire format. Never reuse a tag.
 //!
-//! Each side first sends a handshake: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow:
-//! a length of 32 bits, then a [`Message`] of that length. Numbers are big-endian. An empty frame only shows that its sender is alive.
+//! Each side first sends a handshake: `skep-vol`, then the min and the max version that it supports (16 bits each). Frames follow: a 32-bit length, then a [`Message`] of that length. Numbers are big-endian. An empty frame is a keepalive.
 //!
 //! ```text
-//! target:  Have... Hashes... Listed
+//! target:  ListEntry... Hashes... Listed
 //! source:  changes... Sync                  once for each pass
 //! target:  Synced
 //! source:  Finish                           after the last pass
 //! target:  Finished
 //! ```
 //!
-//! A session of `replication.rs` has several folders. The target lists one after the other. The source begins the changes of each folder with
-//! `Select`, and ends a recovery point with `Commit`. The target answers that with `Synced`, too.
+//! A session of `replication.rs` has several directories. The target lists them one after the other. The source begins the changes of each directory with `Select`, and ends a recovery point with `Commit`. The target responds to `Commit` with `Synced`, too.
 //!
 //! Either side may send `Failed` at any time, which ends the session.
 
@@ -25,9 +23,9 @@ use crate::error::Error;
 const MAGIC: &[u8; 8] = b"skep-vol";
 const OLDEST: u16 = 1;
 const NEWEST: u16 = 1;
-/// The longest frame in bytes.
+/// The max size of a frame, in bytes.
 pub const MAX_FRAME_BYTES: usize = 2 << 20;
-/// The most extended attributes of one file, and the most bytes in them.
+/// The max number of extended attributes of one file. The next constant limits their total size.
 pub const MAX_XATTRS: usize = 4096;
 pub const MAX_XATTR_BYTES: usize = 1 << 20;
 
@@ -56,7 +54,7 @@ pub fn check_handshake(theirs: &Handshake) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads the contents of a frame. The path of the result is valid.
+/// Decodes a frame. The returned path is guaranteed to be valid.
 pub fn decode(frame: &[u8]) -> Result<(Vec<u8>, Body), Error> {
     let message = Message::decode(frame).map_err(|_| Error::Protocol("it cannot be decoded"))?;
     match message.body {
@@ -104,10 +102,10 @@ pub enum Body {
     Hashes(Hashes),
     #[prost(message, tag = "4")]
     Listed(()),
-    /// Makes an empty file, a directory, a symbolic link or a special file. The path must be free.
+    /// Creates an empty file, a directory, a symbolic link or a special file. The path must not exist.
     #[prost(message, tag = "5")]
     Make(Kind),
-    /// Makes a hard link to the file with this path.
+    /// Creates a hard link to the file with this path.
     #[prost(bytes = "vec", tag = "6")]
     Link(Vec<u8>),
     /// Removes a name. A directory must be empty.
@@ -124,7 +122,7 @@ pub enum Body {
     Hole(Extent),
     #[prost(message, tag = "12")]
     Attributes(Attributes),
-    /// Ends a pass. The target answers when all changes are on its disk.
+    /// Ends a pass. The target responds when all changes are on its disk.
     #[prost(message, tag = "13")]
     Sync(()),
     #[prost(message, tag = "14")]
@@ -135,7 +133,7 @@ pub enum Body {
     Finished(()),
     #[prost(message, tag = "17")]
     Failed(Failure),
-    /// The following changes are for the folder with this number, from 0.
+    /// Selects the directory (numbered from 0) that the following changes apply to.
     #[prost(uint32, tag = "18")]
     Select(u32),
     #[prost(message, tag = "19")]
@@ -145,7 +143,7 @@ pub enum Body {
     Checksum(u64),
 }
 
-/// With the changes so far, the target has the source's folders as they were at one point in time.
+/// Marks a recovery point: with the changes so far, the target has a consistent snapshot of the source's directories.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct Commit {
     /// The time by the source's clock, in nanoseconds since 1970.
@@ -156,10 +154,10 @@ pub struct Commit {
     pub pause_ms: u32,
 }
 
-/// A name that the target has.
+/// One entry in the target's file listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Have {
-    /// Files are numbered from 0 in the order of their first names. Hard links repeat a number.
+    /// The file's number. Files are numbered from 0 in the order of their first names, and hard links share a number.
     #[prost(uint64, tag = "1")]
     pub file: u64,
     #[prost(message, required, tag = "2")]
@@ -175,7 +173,7 @@ pub struct Hashes {
     pub file: u64,
     #[prost(uint64, tag = "2")]
     pub span: u64,
-    /// 16 bytes for each block.
+    /// The concatenated hashes, 16 bytes per block.
     #[prost(bytes = "vec", tag = "3")]
     pub hashes: Vec<u8>,
 }
@@ -188,7 +186,7 @@ pub struct Write {
     pub data: Vec<u8>,
 }
 
-/// A part of a file, in bytes.
+/// A byte range of a file.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Extent {
     #[prost(uint64, tag = "1")]
@@ -215,7 +213,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// The kernel takes the largest id, and some larger values of nanoseconds, to mean "leave as it is".
+    /// Rejects values that the kernel interprets as "leave unchanged": the largest id, and some out-of-range values of nanoseconds.
     fn is_valid(&self) -> bool {
         self.mode <= 0o7777
             && self.owner.max(self.group) < u32::MAX

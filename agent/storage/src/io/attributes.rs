@@ -9,10 +9,10 @@ use crate::core::wire::{Attributes, MAX_XATTR_BYTES, MAX_XATTRS, Xattr};
 
 /// The kernel's limit for the list of names, and for one value, in bytes.
 const XATTR_MAX: usize = 64 << 10;
-/// The security modules of each host set these attributes by that host's own policy and keys.
+/// Attributes that are never copied, because each host's security modules set them according to their own policy and keys.
 const OF_THE_HOST: [&[u8]; 3] = [b"security.selinux", b"security.ima", b"security.evm"];
 
-/// Combines what a scan has seen with the extended attributes. Fails with `E2BIG` if those do not fit into a message.
+/// Combines the scanned metadata with the file's extended attributes. Fails with `E2BIG` if those do not fit into a message.
 pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
     let alias = handle.alias();
     let (mut xattrs, mut bytes) = (Vec::new(), 0);
@@ -81,7 +81,7 @@ fn write_xattrs(alias: &str, wanted: &[Xattr]) -> Result<()> {
     Ok(())
 }
 
-/// Sorted, and without those of the host.
+/// Returns the names of a file's extended attributes, sorted and without the host-specific ones.
 fn xattr_names(alias: &str) -> Result<Vec<Vec<u8>>> {
     // Most files have no attributes, and need no buffer.
     if let Ok(0) | Err(Errno::OPNOTSUPP) = fs::listxattr_query(alias) {

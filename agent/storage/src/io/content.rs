@@ -29,7 +29,7 @@ enum Region {
     Blocks(Marks),
 }
 
-/// Divides a file into jobs of at least 64 MiB. There are 64 jobs at most, because a sparse file can have almost any size.
+/// Splits a file into jobs of at least 64 MiB. The number of jobs is capped at 64, because a sparse file can have almost any size.
 pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<Item = Job<'a>> {
     let count = entry.stamp.size.div_ceil(SPAN);
     let step = count.div_ceil(64).max(64);
@@ -43,7 +43,7 @@ pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<
     })
 }
 
-/// Divides some blocks of a file into jobs of 64 spans.
+/// Splits the marked blocks of a file into jobs of 64 spans.
 pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks) -> Vec<Job<'a>> {
     let inside = marks.range(..entry.stamp.size.div_ceil(SPAN));
     let spans = Vec::from_iter(inside.map(|(span, bits)| (*span, *bits)));
@@ -58,7 +58,7 @@ pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks
 }
 
 impl Job<'_> {
-    /// Holes count, too.
+    /// The number of bytes that the job covers, including holes.
     pub fn bytes(&self) -> u64 {
         match &self.region {
             Region::Spans(spans) => self.entry.stamp.size.min(spans.end * SPAN) - spans.start * SPAN,
@@ -70,7 +70,7 @@ impl Job<'_> {
 pub enum Piece<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
-    /// In a job from [`jobs_for`], the other blocks have the hash [`UNREAD`], and their data means nothing.
+    /// A span with data. In a job from [`jobs_for`], unmarked blocks have the hash [`UNREAD`], and their data is meaningless.
     Span {
         number: u64,
         data: &'a [u8],
@@ -80,9 +80,9 @@ pub enum Piece<'a> {
     Gone,
 }
 
-/// Reads the jobs and calls `visit` for their pieces, in any order. Stops at the first error.
+/// Runs the jobs and calls `visit` for each chunk, in any order. Stops at the first error.
 ///
-/// The size from the scan counts. A file that has shrunk since then reads as if zeros followed its end.
+/// The file size from the scan is used. A file that has shrunk since then is padded with zeros.
 pub fn read(
     folder: &Folder,
     jobs: &[Job],
@@ -109,8 +109,7 @@ fn open(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Errno> {
     folder.find(path)?.expect(entry)?.open(OFlags::RDONLY)
 }
 
-/// Makes a file without a name that shares all blocks with this file (a reflink), and keeps the present contents. That takes
-/// milliseconds. Fails on file systems without reflinks, such as ext4.
+/// Snapshots a file as an unnamed reflink, which shares all blocks and preserves the current contents. This takes milliseconds. Fails on file systems without reflinks, such as ext4.
 pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Errno> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let original = open(folder, path, entry)?;
@@ -123,7 +122,7 @@ pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Err
     }
 }
 
-/// The runs of data in a part of a sparse file.
+/// Returns the data extents within a range of a sparse file.
 pub fn data_in(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
     let (mut extents, mut runs, mut offset) = (Extents { file, current: 0..0 }, Vec::new(), range.start);
     while offset < range.end {
@@ -178,7 +177,7 @@ fn read_job(
     }
 }
 
-/// Reads and hashes the blocks that have a bit in `bits`.
+/// Reads and hashes the blocks whose bit is set in `bits`.
 fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> Result<Vec<Hash>, Errno> {
     let (count, mut hashes) = (data.len().div_ceil(BLOCK), Vec::new());
     while hashes.len() < count {
@@ -200,7 +199,7 @@ fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> R
     Ok(hashes)
 }
 
-/// Zeros follow the end of the file.
+/// Fills `data`, padding with zeros after the end of the file.
 fn read_at(file: &File, data: &mut [u8], offset: u64) -> Result<(), Errno> {
     let mut filled = 0;
     while filled < data.len() {
@@ -218,12 +217,12 @@ fn read_at(file: &File, data: &mut [u8], offset: u64) -> Result<(), Errno> {
 /// Finds the data in a sparse file.
 struct Extents<'a> {
     file: &'a File,
-    /// The run of data that was found last. Finding its end can take as long as the run is.
+    /// The last data extent that was found. It is cached because finding its end can take time proportional to its length.
     current: Range<u64>,
 }
 
 impl Extents<'_> {
-    /// The first offset with data from `offset` on, or `u64::MAX`. The offsets of the calls must not decrease.
+    /// Returns the first offset with data at or after `offset`, or `u64::MAX`. Offsets must not decrease between calls.
     fn next_data(&mut self, offset: u64) -> Result<u64, Errno> {
         if self.current.end <= offset {
             let run = fs::seek(self.file, SeekFrom::Data(offset))

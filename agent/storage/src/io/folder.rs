@@ -1,7 +1,6 @@
-//! Opens files inside a folder, and nothing outside it, whatever another program does to the folder meanwhile.
+//! Opens files inside a root directory without ever escaping it, even if another program modifies the directory concurrently.
 //!
-//! Every path goes through `openat2`, which refuses symbolic links and mounts on the way. The result is an `O_PATH` handle, which does
-//! not open a device or block on a FIFO. Only a handle that is known to be a regular file or a directory is opened for real.
+//! Every path is resolved with `openat2`, which rejects symbolic links and mount points along the way. The result is an `O_PATH` handle, which neither opens a device nor blocks on a FIFO. Only a handle that is known to be a regular file or a directory is actually opened.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -25,12 +24,12 @@ const BTRFS: u32 = 0x9123_683E;
 
 pub struct Folder {
     root: OwnedFd,
-    /// A word for errors, such as "source" or "target".
+    /// The side that error messages name, such as "source" or "target".
     side: &'static str,
 }
 
 impl Folder {
-    /// Fails if `location` has a symbolic link in it: whoever can write to a parent could otherwise choose any folder of the host.
+    /// Fails if `location` contains a symbolic link. Otherwise, anyone who can write to a parent could redirect it to any directory of the host.
     pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = fs::openat2(fs::CWD, location, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
@@ -47,7 +46,7 @@ impl Folder {
         self.root.as_fd()
     }
 
-    /// Finds a valid path. Fails with `EXDEV` at a mount point.
+    /// Resolves a valid path to a handle. Fails with `EXDEV` at a mount point.
     pub fn find(&self, path: &[u8]) -> Result<Handle> {
         find_below(self.root(), path)
     }
@@ -67,14 +66,13 @@ impl Folder {
         fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS))
     }
 
-    /// Whether each write to a page that is on disk changes the file's ctime, even a write through `mmap`. These file systems do that
-    /// in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE change the ctime later or never.
+    /// Whether every write to a clean page updates the file's ctime, even a write through `mmap`. ext4, XFS and Btrfs do that in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE update the ctime later or never.
     pub fn has_reliable_stamps(&self) -> bool {
         fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS | BTRFS))
     }
 }
 
-/// Finds a valid path below a directory.
+/// Resolves a valid path beneath a directory.
 pub fn find_below(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
     if path.len() > PATH_MAX {
         let (first, _) = path::split(&path[..=PATH_MAX]);
@@ -89,8 +87,7 @@ pub fn find_below(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
     fs::openat2(directory, path, flags, Mode::empty(), resolve).map(Handle)
 }
 
-/// Turns the errors that a program causes when it changes the folder during a pass into `None`. `EAGAIN` means that the program holds a
-/// lease on the file.
+/// Maps errors caused by concurrent changes to the directory to `None`. `EAGAIN` means that another program holds a lease on the file.
 pub fn unless_changed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -101,7 +98,7 @@ pub fn unless_changed<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Makes a file of any kind. Only root may use it until its attributes arrive.
+/// Creates a file of any kind. Only root can access it until its attributes are set.
 pub fn make(parent: &Handle, name: &[u8], kind: &Kind) -> Result<()> {
     match FileType::from_raw_mode(kind.format) {
         FileType::Directory => fs::mkdirat(parent, name, Mode::RWXU),
@@ -111,7 +108,7 @@ pub fn make(parent: &Handle, name: &[u8], kind: &Kind) -> Result<()> {
     }
 }
 
-/// A file of any kind. The handle of a symbolic link stands for the link itself.
+/// An `O_PATH` handle to a file of any kind. For a symbolic link, it refers to the link itself.
 pub struct Handle(OwnedFd);
 
 impl AsFd for Handle {
@@ -121,17 +118,17 @@ impl AsFd for Handle {
 }
 
 impl Handle {
-    /// A path for the system calls that take no `O_PATH` handle. It leads to this very file, and no further if that is a symbolic link.
+    /// Returns a path for system calls that do not accept an `O_PATH` handle. The path refers to exactly this file, even if it is a symbolic link.
     pub fn alias(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }
 
-    /// Describes the file. The target of a symbolic link stays empty.
+    /// Returns the file's metadata. The target of a symbolic link is left empty.
     pub fn stat(&self) -> Result<Entry> {
         self.stat_child(b"")
     }
 
-    /// Describes a file in this directory. `name` must be a single component of a valid path, or empty.
+    /// Returns the metadata of a file in this directory. `name` must be a single component of a valid path, or empty.
     pub fn stat_child(&self, name: &[u8]) -> Result<Entry> {
         let stat = fs::statx(
             self,
@@ -169,14 +166,14 @@ impl Handle {
         })
     }
 
-    /// Fails with `ESTALE` unless this is the file that a scan has seen.
+    /// Fails with `ESTALE` unless this is the same file as the scanned entry.
     pub fn expect(self, seen: &Entry) -> Result<Self> {
         let now = self.stat()?;
         let is_same = now.stamp.inode == seen.stamp.inode && now.kind.format == seen.kind.format;
         if is_same { Ok(self) } else { Err(Errno::STALE) }
     }
 
-    /// Opens a regular file or a directory. Fails with `EINVAL` for other kinds. Reading leaves the access time as it is.
+    /// Opens a regular file or a directory. Fails with `EINVAL` for other kinds. Reading does not update the access time.
     pub fn open(&self, access: OFlags) -> Result<File> {
         let kind = self.stat()?.kind;
         if !kind.is_file() && !kind.is_directory() {

@@ -1,5 +1,4 @@
-//! Connects the threads that work on files with the asynchronous stream. A task, the pump, moves frames between the stream and two
-//! bounded queues. A full queue makes its writer wait. The pump also sends signs of life, and notices a peer that is silent.
+//! Connects the blocking file threads to the asynchronous stream. An I/O task moves frames between the stream and two bounded queues. A full queue blocks its writer. The task also sends keepalives, and detects a silent peer.
 
 use std::io;
 use std::pin::pin;
@@ -17,17 +16,17 @@ use crate::error::Error;
 
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(30);
-/// How long a side that has ended waits for its last message to arrive, or for that of the peer.
+/// How long a closing side waits for its last message to be delivered, or for the peer's last message.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The frames in each queue.
+/// The capacity of each queue, in frames.
 const QUEUE: usize = 16;
 const BUFFER: usize = 64 << 10;
-/// The most bytes that [`Link::hold`] keeps in memory.
+/// The max number of bytes that [`Link::hold`] buffers in memory.
 const MAX_HELD_BYTES: usize = 256 << 20;
 
 type Received = (Vec<u8>, Body);
 
-/// Runs work that blocks on a thread of its own.
+/// Runs blocking work on a separate thread.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     tokio::task::spawn_blocking(work)
         .await
@@ -37,10 +36,10 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
         })
 }
 
-/// Says whether long work may go on, and why not.
+/// A cancellation check for long-running work. It returns an error if the work must stop.
 pub type GoOn<'a> = &'a (dyn Fn() -> Result<(), Error> + Sync);
 
-/// Like [`blocking`]. The work learns from its argument when the future has been dropped.
+/// Like [`blocking`], but `work` gets a cancellation check that fails once the future is dropped.
 pub async fn cancellable<T: Send + 'static>(
     work: impl FnOnce(GoOn) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -57,7 +56,7 @@ pub async fn cancellable<T: Send + 'static>(
     .await?
 }
 
-/// Starts the pump for a stream.
+/// Starts the I/O task for a stream.
 pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, Pump) {
     let (outgoing, mut to_write) = mpsc::channel(QUEUE);
     let (was_read, incoming) = mpsc::channel(QUEUE);
@@ -72,11 +71,11 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
             error = &mut reading => error,
             written = write_frames(BufWriter::with_capacity(BUFFER, writer), &mut to_write) => match written {
                 Ok(()) => reading.await,
-                // The peer may have said why it closed the connection.
+                // The peer may have sent the reason why it closed the connection.
                 Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| broken(&error)),
             },
         };
-        // The queues close after this, so whoever finds them closed also finds the cause.
+        // The queues close after this line, so a thread that finds them closed can also read the error.
         report.send_replace(Some(error));
     });
     let link = Link {
@@ -95,7 +94,7 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, P
     )
 }
 
-/// The owner of the pump. Dropping it closes the stream, and makes all calls of the [`Link`] fail.
+/// Owns the I/O task. Dropping it closes the stream, and makes all calls on the [`Link`] fail.
 pub struct Pump {
     task: AbortHandle,
     failure: watch::Receiver<Option<Error>>,
@@ -125,13 +124,13 @@ impl Drop for Pump {
     }
 }
 
-/// The end of the connection for threads that may block.
+/// The blocking side of the connection.
 pub struct Link {
     outgoing: mpsc::Sender<Vec<u8>>,
     incoming: Mutex<mpsc::Receiver<Received>>,
     failure: watch::Receiver<Option<Error>>,
     sent: AtomicU64,
-    /// The frames that wait for [`Link::release`], and their bytes.
+    /// The frames that are buffered until [`Link::release`], and their total size.
     held: Mutex<Option<(Vec<Vec<u8>>, usize)>>,
 }
 
@@ -152,13 +151,12 @@ impl Link {
         }
     }
 
-    /// Keeps the following messages in memory, so that [`Link::send`] does not wait for the network. This ends by itself when the
-    /// messages take too much memory.
+    /// Buffers the following messages in memory, so that [`Link::send`] does not wait for the network. Buffering stops automatically when the messages take too much memory.
     pub fn hold(&self) {
         self.held.lock().get_or_insert_default();
     }
 
-    /// Sends the messages that were held.
+    /// Sends the buffered messages.
     pub fn release(&self) -> Result<(), Error> {
         let (frames, _) = self.held.lock().take().unwrap_or_default();
         self.pass_on(frames)
@@ -169,7 +167,7 @@ impl Link {
         frames.into_iter().try_for_each(send)
     }
 
-    /// The next message. Its path is valid.
+    /// Waits for the next message. Its path is guaranteed to be valid.
     pub fn receive(&self) -> Result<Received, Error> {
         self.incoming.lock().blocking_recv().ok_or_else(|| self.failure())
     }
@@ -183,19 +181,19 @@ impl Link {
         }
     }
 
-    /// The bytes of all messages that were sent.
+    /// The total size of all sent messages, in bytes.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Tells the peer why this side gives up, if the connection still works.
+    /// Sends the error to the peer, if the connection still works.
     pub fn report(&self, error: &Error) {
         let failure = Failure {
             text: error.to_string(),
             transient: error.is_transient(),
         };
         self.held.lock().take();
-        // Without a connection, the peer has an error of its own.
+        // A failure is ignored: if the connection is broken, the peer gets its own error.
         self.send(b"", Body::Failed(failure)).unwrap_or_default();
     }
 
@@ -240,13 +238,13 @@ async fn read_frames(
         if length > 0 {
             let mut frame = vec![0; length];
             fill(&mut reader, &mut frame).await?;
-            // After the link was dropped, messages are discarded until the peer closes the connection.
+            // After the receiving side is dropped, messages are discarded until the peer closes the connection.
             messages.send(wire::decode(&frame)?).await.unwrap_or_default();
         }
     }
 }
 
-/// Like `read_exact`. The time limit counts from the last byte, so a slow connection is no error.
+/// Like `read_exact`, but with a timeout that restarts after each read, so a slow connection is not an error.
 async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> Result<(), Error> {
     while !buffer.is_empty() {
         match timeout(SILENCE, reader.read(buffer)).await {
@@ -265,7 +263,7 @@ async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> R
 
 fn broken(error: &io::Error) -> Error {
     Error::Connection(match error.kind() {
-        // TLS reports a peer that has died in this way.
+        // This is how TLS reports a dead peer.
         io::ErrorKind::UnexpectedEof => "the other node closed it".to_string(),
         _ => error.to_string(),
     })

@@ -1,5 +1,4 @@
-//! Asks the kernel which parts of large files on ext4 and XFS are written to, so that a pass need not read the whole files.
-//! `core/trace.rs` explains the events.
+//! Uses the kernel's tracer to find out which parts of large files on ext4 and XFS are written, so that a pass does not have to read the whole files. `core/trace.rs` explains the events.
 //!
 //! The events come from an instance of the kernel's tracer (Documentation/trace/ftrace.rst), which all sessions of a process share. The
 //! kernel filters them by inode. Without the tracer, or if its self-test fails, passes read whole files.
@@ -27,18 +26,18 @@ use crate::core::trace::{Change, DIRECT, DIRECT_END, DIRTY, Event, GROUPS, Write
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const PREFIX: &str = "skep-";
-/// The processors share a buffer of this size, but each gets at least the second size. A MiB holds about 16,000 events.
+/// The trace buffer's total size, and its min size per CPU, in KiB. One MiB holds about 16,000 events.
 const BUFFER_KIB: (usize, usize) = (8192, 512);
-/// The buffers are emptied this often.
+/// How often the trace buffers are drained.
 const READ: Duration = Duration::from_millis(100);
-/// The kernel takes a filter of less than 4,096 bytes, and an inode needs up to 20 on a disk of 4 PiB.
+/// The max number of watched inodes. A kernel filter must be shorter than 4,096 bytes, and each inode takes up to 20 bytes on a 4 PiB disk.
 const MAX_INODES: usize = 200;
-/// After this many reads without an end, the events come faster than they can be read.
+/// If the pipe is still not empty after this many reads, events are arriving faster than they can be read.
 const MAX_READS: usize = 20_000;
 
 static SHARED: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
 
-/// For each watched inode, the blocks that may have changed. `None`: any block may have.
+/// For each watched inode, the blocks that may have changed, or `None` if any block may have.
 pub type Changes = BTreeMap<u64, Option<Marks>>;
 
 /// The time since the first call.
@@ -47,14 +46,14 @@ pub fn now() -> Duration {
     START.elapsed()
 }
 
-/// One session's interest in some files.
+/// One session's subscription to the writes to a set of files.
 pub struct Watch {
     tracer: Arc<Mutex<Tracer>>,
     number: u64,
 }
 
 impl Watch {
-    /// `folder` must be on ext4 or XFS.
+    /// Starts a watch. The directory must be on ext4 or XFS.
     pub fn start(folder: &Folder) -> io::Result<Watch> {
         let tracer = shared_tracer()?;
         let number = {
@@ -66,7 +65,7 @@ impl Watch {
         watch.test(folder).map(|()| watch)
     }
 
-    /// Watches these inodes from now on, as far as there is room. The first ones are preferred.
+    /// Replaces the set of watched inodes. If the filter cannot hold all of them, the first ones are preferred.
     pub fn follow(&self, inodes: &[u64]) -> io::Result<()> {
         let mut tracer = self.tracer.lock();
         let mut old = tracer.watches.remove(&self.number).unwrap_or_default();
@@ -81,7 +80,7 @@ impl Watch {
         tracer.set_filter()
     }
 
-    /// The changes since the last call with `resets`. After such a call, the caller must sync the file system, and then read these blocks.
+    /// Returns the changes since the last call with `reset`. After such a call, the caller must sync the file system, and then read these blocks.
     pub fn changes(&self, resets: bool) -> Changes {
         let mut tracer = self.tracer.lock();
         tracer.read_events();
@@ -97,7 +96,7 @@ impl Watch {
         files.map(take).collect()
     }
 
-    /// Checks that this kernel reports a plain write, a direct write, a hole and a cut as expected.
+    /// Checks that this kernel reports a buffered write, a direct write, a punched hole and a truncation as expected.
     fn test(&self, folder: &Folder) -> io::Result<()> {
         let (buffer, flags) = (vec![1; 8192], OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
         let page = &buffer[buffer.as_ptr().align_offset(4096)..][..4096];
@@ -112,7 +111,7 @@ impl Watch {
             .iter()
             .map(|file| Ok(file.metadata()?.ino()))
             .collect::<io::Result<Vec<u64>>>()?;
-        // A database overwrites its pages, for which the kernel may take a shorter way.
+        // Write the page first to test an overwrite. Databases overwrite their pages, and the kernel may use a fast path for that.
         files[1].write_all_at(page, 0)?;
         self.follow(&inodes)?;
         files.iter().try_for_each(|file| file.write_all_at(page, 0))?;
@@ -141,7 +140,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         let mut tracer = self.tracer.lock();
         tracer.watches.remove(&self.number);
-        // The old filter only lets needless events through, and the next change of a watch reports the error.
+        // The error is ignored: the old filter only lets unneeded events through, and the next change of a watch reports the error.
         drop(tracer.set_filter());
     }
 }
@@ -165,14 +164,14 @@ fn shared_tracer() -> io::Result<Arc<Mutex<Tracer>>> {
 }
 
 struct Tracer {
-    /// While this file is open, nobody can remove the instance. It is closed before `instance` is dropped.
+    /// The trace pipe. The instance cannot be removed while it is open, so it is closed before `instance` is dropped.
     pipe: File,
     instance: Instance,
-    /// Each event's folder, and its condition beside the inodes.
+    /// Each event's directory, and the part of its filter that does not depend on the inodes.
     events: Vec<(PathBuf, &'static str)>,
-    /// The inodes of the kernel's filter. `None`: the filter is in an unknown state.
+    /// The inodes in the kernel's filter, or `None` if the filter's state is unknown.
     filtered: Option<BTreeSet<u64>>,
-    /// The start of a line that is not complete yet.
+    /// The start of an incomplete line.
     rest: Vec<u8>,
     page_bytes: u64,
     has_end_events: bool,
@@ -189,7 +188,7 @@ impl Tracer {
             .custom_flags(nix::libc::O_NONBLOCK)
             .open(file("trace_pipe"))?;
         instance.instances.unlock()?;
-        // A new instance takes over the options of the host's tracer. Without the context, no process can forge a line by its name.
+        // A new instance inherits the options of the host's tracer. Turning off the context keeps a process from forging a line through its name.
         for option in [
             "context-info",
             "raw",
@@ -283,13 +282,13 @@ impl Tracer {
         self.note(Event::Lost);
     }
 
-    /// The kernel switches all tracers off after an oops, and so may an administrator.
+    /// Whether tracing is still on. The kernel turns all tracers off after an oops, and an administrator can do the same.
     fn is_tracing(&self) -> bool {
         let is_on = || fs::read(self.instance.path.join("tracing_on")).is_ok_and(|text| text == b"1\n");
         self.filtered.is_some() && is_on()
     }
 
-    /// Another program may have switched the events off. The next change of a watch switches them on again.
+    /// Detects whether another program has disabled the events. The next change of a watch enables them again.
     fn check_events(&mut self) {
         let is_on =
             |(event, _): &(PathBuf, _)| fs::read(event.join("enable")).is_ok_and(|text| text == b"1\n");
@@ -315,10 +314,10 @@ impl Tracer {
     }
 }
 
-/// An instance of the kernel's tracer. It outlives a process that is killed, until the next process makes one.
+/// An instance of the kernel's tracer. If the process is killed, the instance remains until the next process creates one.
 struct Instance {
     path: PathBuf,
-    /// Locked until the pipe is open, so that no other process removes the instance as unused.
+    /// The `instances` directory. It stays locked until the pipe is open, so that no other process removes the instance as unused.
     instances: File,
 }
 
@@ -351,7 +350,7 @@ impl Drop for Instance {
     }
 }
 
-/// Where the host has not mounted the tracer, a thread mounts it in a namespace of its own. The open folder keeps that mount usable.
+/// Opens the `instances` directory. If the host has not mounted tracefs, a thread mounts it in a private namespace. The open directory keeps that mount usable.
 fn open_instances() -> io::Result<File> {
     let open = || File::open(Path::new(TRACEFS).join("instances"));
     let mount_and_open = move || {

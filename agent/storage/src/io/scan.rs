@@ -1,4 +1,4 @@
-//! Lists everything in a folder. The folder may change meanwhile: names that vanish are left out.
+//! Lists a directory recursively. The directory may change meanwhile: entries that vanish are omitted.
 
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
@@ -11,7 +11,7 @@ use crate::core::entry::{Entry, Kind, Tree, memory_of_name};
 use crate::core::path;
 use crate::error::Error;
 
-/// The parts of a folder that a scan has left out.
+/// The parts of a directory that a scan has omitted.
 #[derive(Default)]
 pub struct Omitted {
     /// The mount points, formatted for messages.
@@ -20,7 +20,7 @@ pub struct Omitted {
     pub incomplete: Vec<Vec<u8>>,
 }
 
-/// Returns all entries. Calls `go_on` for each entry, and stops if that fails.
+/// Returns all entries. Calls the cancellation check for each entry, and stops if it fails.
 pub fn scan(
     folder: &Folder,
     memory: u64,
@@ -34,8 +34,7 @@ pub fn scan(
     Ok((tree, omitted))
 }
 
-/// Calls `visit` once for each path, for a directory before its contents. Mount points are neither visited
-/// nor entered. Fails if a list of all entries would take more than `memory` bytes.
+/// Calls `visit` once for each path, with each directory before its contents. Mount points are neither visited nor entered. Fails if a list of all entries would take more than `memory` bytes.
 pub fn walk(
     folder: &Folder,
     memory: u64,
@@ -46,7 +45,7 @@ pub fn walk(
     Ok(scanner.omitted)
 }
 
-/// Scans parts of one folder within a common memory limit.
+/// Scans parts of one directory tree under a shared memory limit.
 pub struct Scanner<'a> {
     folder: &'a Folder,
     budget: Budget,
@@ -116,7 +115,7 @@ impl<'a> Scanner<'a> {
             self.omitted.incomplete.push(path::split(path).0.to_vec());
         }
         let entry = found.and_then(read_entry);
-        // A missing root must not look like an empty folder.
+        // A missing root must not look like an empty directory.
         let entry = if path.is_empty() {
             entry.map(Some)
         } else {
@@ -175,7 +174,7 @@ impl Budget {
     }
 }
 
-/// A set, because `readdir` can return a name twice while the directory changes.
+/// This is a set because `readdir` can return a name twice while the directory changes.
 type Paths = BTreeSet<Vec<u8>>;
 
 fn read_entry(handle: Handle) -> Result<Entry, Errno> {

@@ -1,4 +1,4 @@
-//! Measures a folder, and the free space on its disk.
+//! Measures the size of a directory, and the free space on its disk.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -15,16 +15,16 @@ use crate::options::Options;
 pub struct Size {
     /// The bytes on disk. Holes do not count, and a file with hard links counts once.
     pub bytes: u64,
-    /// The number of names, without the folder itself.
+    /// The number of entries, excluding the directory itself.
     pub entries: u64,
-    /// The mount points inside the folder. A copy leaves them out.
+    /// The mount points inside the directory. Transfers skip them.
     pub mounts: Vec<String>,
 }
 
-/// The bytes of a file system.
+/// The size of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Without the reserve for root.
+    /// The free space, excluding the reserve for root.
     pub free: u64,
     pub total: u64,
 }
@@ -41,8 +41,7 @@ impl DiskSpace {
     }
 }
 
-/// Measures a folder on the source. It reads no contents. Fails if the folder has too many files for a copy. Dropping the future stops
-/// the work.
+/// Measures a directory on the source, without reading any file contents. Fails if the directory has too many files to transfer. Dropping the future stops the work.
 pub async fn measure(folder: &Path, options: Options) -> Result<Size, Error> {
     let location = folder.to_path_buf();
     cancellable(move |go_on| {
@@ -65,19 +64,19 @@ pub async fn measure(folder: &Path, options: Options) -> Result<Size, Error> {
     .await
 }
 
-/// The space on the file system of a folder on the target. The folder must exist.
+/// Returns the space on the file system of a directory on the target. The directory must exist.
 pub fn disk_space(folder: &Path) -> Result<DiskSpace, Error> {
     disk_space_of(&open_through_links(folder, "target")?)
 }
 
-/// The number of the mount that a folder is on. `rename(2)` works only within one mount, even if two mounts show one file system.
+/// Returns the id of the mount that a directory is on. `rename(2)` works only within one mount, even if two mounts share a file system.
 pub fn mount_of(folder: &Path) -> Result<u64, Error> {
     let folder = open_through_links(folder, "node")?;
     let stat = rustix::fs::statx(folder.root(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
     Ok(stat.map_err(folder.error("look at", b""))?.stx_mnt_id)
 }
 
-/// Measuring shows and changes no data, so it may follow the symbolic links in the folder's own path.
+/// Opens a directory, following symbolic links in its own path. This is safe for measuring, which neither exposes nor changes data.
 fn open_through_links(folder: &Path, side: &'static str) -> Result<Folder, Error> {
     // If the path cannot be resolved, opening it gives the error.
     Folder::open(folder.canonicalize().as_deref().unwrap_or(folder), side)

@@ -3,7 +3,7 @@
 use std::num::NonZero;
 use std::thread;
 
-/// The number of threads that work on the files of one folder.
+/// The number of threads that work on the files of one directory.
 pub fn max() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get).min(8)
 }

@@ -1,4 +1,4 @@
-//! Applies the sender's changes to the target's folder, and writes them to disk.
+//! Applies the sender's changes to the target's directory, and syncs them to disk.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,9 +15,9 @@ use crate::io::folder::{Folder, Handle, make};
 use crate::io::link::GoOn;
 use crate::io::size::disk_space_of;
 
-/// Up to this many changed files are synced one by one. `syncfs` also waits for the data of all other programs, which can take long.
+/// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other programs, which can be slow.
 const MAX_SINGLE_SYNCS: usize = 128;
-/// The free space is checked again after this many bytes. A new name counts as one block of the disk.
+/// The free space is checked again after this many bytes. A new name counts as one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const BYTES_OF_NAME: u64 = 4096;
 
@@ -29,7 +29,7 @@ pub struct Target<'a> {
     allowance: u64,
     /// The file that was written last.
     open: Option<(Vec<u8>, File)>,
-    /// The paths that have changed since the last sync. `None` stands for all, which includes what an earlier session has left unsynced.
+    /// The paths that have changed since the last sync. `None` means all paths, including any that an earlier session left unsynced.
     unsynced: Option<BTreeSet<Vec<u8>>>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Says that everything in the folder is on disk already.
+    /// Declares that everything in the directory is already on disk.
     pub fn synced(self) -> Self {
         let unsynced = Some(BTreeSet::new());
         Self { unsynced, ..self }
@@ -111,7 +111,7 @@ impl<'a> Target<'a> {
             {
                 // The name was removed. Its directory is in the set, too.
                 Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
-                // Symbolic links and special files cannot be synced by themselves.
+                // Symbolic links and special files cannot be synced individually.
                 Err(Errno::INVAL) => needs_all = true,
                 Err(errno) => return Err(self.error("sync", &path, errno)),
             }
@@ -176,7 +176,7 @@ impl<'a> Target<'a> {
         self.unsynced.take_if(|paths| paths.len() > MAX_SINGLE_SYNCS);
     }
 
-    /// Fails if writing `bytes` could leave less space than must stay free.
+    /// Fails if writing `bytes` could reduce the free space below `keep_free`.
     fn reserve(&mut self, path: &[u8], bytes: u64) -> Result<(), Error> {
         if self.allowance < bytes {
             self.allowance = disk_space_of(self.folder)?

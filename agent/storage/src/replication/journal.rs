@@ -1,7 +1,6 @@
-//! A file of changes to the contents of a copy's files, as frames of the wire format with the file's id as the path.
+//! A journal of changes to the file contents of a standby copy. Each entry is a frame of the wire format, with the file's id as the path.
 //!
-//! Applying a journal again, after a crash in the middle, gives the same result: each byte ends as its last change says, and a byte
-//! without a change is never touched.
+//! Replaying a journal is idempotent, so it can be repeated after a crash. Each byte ends up with the value of its last change, and bytes without a change are never touched.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write as _};
@@ -40,7 +39,7 @@ impl Journal {
         written.map_err(|error| failed("write", &self.path)(error))
     }
 
-    /// Adds the changes that make a part of the file what it is now.
+    /// Appends the changes that restore the current contents of a range of the file.
     pub fn add_present(
         &mut self,
         id: Id,
@@ -65,14 +64,14 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns when the content is on disk. The caller syncs the name.
+    /// Syncs the journal's contents to disk. The caller must sync the directory entry.
     pub fn finish(mut self) -> Result<(), Error> {
         let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_data());
         synced.map_err(failed("write", &self.path))
     }
 }
 
-/// Applies the journal's changes for the chosen files.
+/// Applies the journal's changes to the files for which `filter` returns true.
 pub fn replay(
     path: &Path,
     target: &mut Target,

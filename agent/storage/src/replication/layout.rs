@@ -1,8 +1,8 @@
-//! The files of a copy on the target's disk. These are stored formats: never reuse a tag.
+//! The on-disk layout of a standby copy. These are stored formats: never reuse a tag.
 //!
 //! | file | what it holds |
 //! |---|---|
-//! | `head` | the number N of the newest state. Replacing this file is the one step that makes a new state count |
+//! | `head` | the number N of the newest state. Replacing this file atomically commits a new state |
 //! | `index-N` | the names and attributes of state N (`core/index.rs`) |
 //! | `files/ID` | the contents of a file, also of a removed file that an earlier state has |
 //! | `redo-N` | the writes that lead to state N, until they are in `files/` |
@@ -18,22 +18,22 @@ use skep_common::{disk, if_found, remove_tree};
 use crate::core::index::{Difference, Id, Index};
 use crate::error::Error;
 
-/// What a target has. Times are nanoseconds since 1970, by the source's clock.
+/// The status of a standby copy. Times are in nanoseconds since 1970, by the source's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
 pub struct Held {
     /// The newest recovery point. It is 0 until the first copy is complete.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// The first recovery point at which the data was as it is at `at`.
+    /// The earliest recovery point with the same data as at `at`.
     #[prost(int64, tag = "2")]
     pub changed_at: i64,
     /// The oldest recovery point of the history.
     #[prost(int64, tag = "3")]
     pub oldest_at: i64,
-    /// The last freeze on the source.
+    /// The duration of the last freeze on the source.
     #[prost(uint32, tag = "4")]
     pub pause_ms: u32,
-    /// The size of the files. Before the first recovery point: how much has arrived.
+    /// The size of the files. Before the first recovery point, this is the amount received so far.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
     /// The disk space that the history takes.
@@ -48,7 +48,7 @@ pub struct Head {
     /// The number of the oldest state that is kept.
     #[prost(uint64, tag = "2")]
     pub oldest: u64,
-    /// The highest id that a file has got.
+    /// The highest file id allocated so far.
     #[prost(uint64, tag = "3")]
     pub last_id: Id,
     #[prost(message, required, tag = "4")]
@@ -61,16 +61,16 @@ impl Head {
     }
 }
 
-/// An earlier state.
+/// The record of an earlier state in the history.
 #[derive(Clone, PartialEq, Message)]
 pub struct Past {
     /// The state's first recovery point.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// When the next state came, in Unix seconds by the target's clock.
+    /// When the next state replaced this one, in Unix seconds by the target's clock.
     #[prost(uint64, tag = "2")]
     pub ended_s: u64,
-    /// Leads from the next state's index to this state's.
+    /// The diff from the next state's index to this state's index.
     #[prost(message, required, tag = "3")]
     pub back: Difference,
     /// The files that the undo journal changes.
@@ -84,7 +84,7 @@ pub struct Past {
     pub bytes: u64,
 }
 
-/// The folder of one copy.
+/// The directory of one standby copy.
 pub struct Layout(pub PathBuf);
 
 impl Layout {
@@ -100,7 +100,7 @@ impl Layout {
         self.files().join(id.to_string())
     }
 
-    /// A copy without a head is empty.
+    /// Reads the head. A copy without a head file is empty.
     pub fn head(&self) -> Result<Head, Error> {
         Ok(read(&self.0.join("head"))?.unwrap_or_default())
     }
@@ -152,7 +152,7 @@ pub fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error 
     }
 }
 
-/// Removes a file or a folder, if it exists. The removal is not synced: the next session repeats it after a power cut.
+/// Removes a file or a directory, if it exists. The removal is not synced: after a power loss, the next session repeats it.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let removed = match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::IsADirectory => remove_tree(path),
@@ -161,7 +161,7 @@ pub fn remove(path: &Path) -> Result<(), Error> {
     if_found(removed).map(drop).map_err(failed("remove", path))
 }
 
-/// Each file ends with the BLAKE3 hash of its content.
+/// Writes a message, followed by its BLAKE3 hash.
 fn write(path: &Path, message: &impl Message) -> Result<(), Error> {
     let mut bytes = message.encode_to_vec();
     bytes.extend(*blake3::hash(&bytes).as_bytes());

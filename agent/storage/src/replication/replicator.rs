@@ -1,8 +1,8 @@
-//! The source's side of a copy's session. Each round has these steps:
+//! The source's side of a replication session. Each round has these steps:
 //!
-//! 1. [`Replicator::catch_up`] sends what has changed, while the programs run.
-//! 2. [`Replicator::capture`] looks at the last changes, while the programs are frozen. It never waits for the network.
-//! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and tells the target that it has a recovery point.
+//! 1. [`Replicator::catch_up`] sends the changes while the programs run.
+//! 2. [`Replicator::capture`] captures the last changes while the programs are frozen. It never waits for the network.
+//! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and commits a recovery point on the target.
 
 use std::path::PathBuf;
 
@@ -18,19 +18,19 @@ use crate::sender::Pass;
 use crate::sender::driver::Driver;
 use crate::sender::pass::{Mode, Session, expect};
 
-/// Sends folders to [`hold`](super::hold) on another node. It may be idle between rounds for any time.
+/// Replicates directories to [`hold`](super::hold) on another node. It may be idle for any length of time between rounds.
 ///
-/// After an error, or after one of its futures was dropped, a replicator is of no more use. The folders are never changed.
+/// A replicator cannot be used again after an error, or after one of its futures was dropped. It never modifies the directories.
 pub struct Replicator(Driver<Folders>);
 
 struct Folders {
     sessions: Vec<Session>,
-    /// The target has a recovery point from this session, and no change has been sent since.
+    /// Whether the target has a recovery point from this session, and no change has been sent since.
     is_current: bool,
 }
 
 impl Replicator {
-    /// Connects to the target, and waits until that has listed and hashed what it has. No path may contain a symbolic link.
+    /// Connects to the target, and waits until the target has listed and hashed its data. No path may contain a symbolic link.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         folders: Vec<PathBuf>,
@@ -49,16 +49,15 @@ impl Replicator {
         Ok(Self(driver))
     }
 
-    /// Makes passes while they get clearly shorter. Returns the last pass, and whether the target's newest recovery point is still current.
-    /// If so, the round needs no [`Replicator::capture`].
+    /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
     pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
         let pass = self.0.catch_up(Folders::live_pass).await?;
         Ok((pass, self.0.run(|all, _| Ok(all.is_current)).await?))
     }
 
-    /// Notes the last changes. If no program has written meanwhile, they make a recovery point. The inner error says that one has written.
+    /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the inner result is an error.
     ///
-    /// This reads what was written just before. If that is much and the file system has reflinks, it takes a reflink instead.
+    /// This reads the recently written data. If there is a lot of it and the file system supports reflinks, it takes a reflink instead.
     pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
         let capture = |all: &mut Folders, link: &Link| {
             link.hold();
@@ -71,7 +70,7 @@ impl Replicator {
         self.0.run(capture).await
     }
 
-    /// Sends what was captured. With a `commit`, returns when the target has that recovery point on disk. Without, the target keeps its last one.
+    /// Sends the captured changes. With a `commit`, returns when the target has that recovery point on disk. Without one, the target keeps its last recovery point.
     pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
         let end = move |all: &mut Folders, link: &Link| {
             link.release()?;

@@ -1,4 +1,4 @@
-//! The target's side of a copy's session: lists what the copy has, then passes the source's changes to the store.
+//! The target's side of a replication session: lists the standby copy's contents, then passes the source's changes to the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,15 +18,14 @@ use crate::io::link::{self, Link, blocking};
 use crate::options::Options;
 use crate::receiver::{list_hashes, lock};
 
-/// What the copy in `location` has. A missing folder is an empty copy. This function blocks.
+/// Reads the status of the standby copy in `location`. A missing directory counts as an empty copy. This function blocks.
 pub fn held(location: &Path) -> Result<Held, Error> {
     Ok(Layout(location.to_path_buf()).head()?.held)
 }
 
-/// Keeps a copy of the `folders` folders that a [`Replicator`](super::Replicator) sends, until the session fails. Returns why it has failed.
+/// Maintains a standby copy of the directories that a [`Replicator`](super::Replicator) sends, until the session fails. `dirs` is the number of directories. Returns the error that ended the session.
 ///
-/// `location` must exist, must have no symbolic link in its path, and belongs to the copy alone. Whatever happens, even a power cut,
-/// it has the last recovery point that was confirmed to the source, or a later one.
+/// `location` must exist, must have no symbolic link in its path, and must not be used for anything else. Even after a power loss, it contains the last recovery point that was confirmed to the source, or a later one.
 pub async fn hold(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     location: &Path,
@@ -64,7 +63,7 @@ fn serve(
     (0..folders).try_for_each(|folder| list(&store.index, folder, &files, link))?;
     let Err(error) = take_changes(link, &mut store, folders, held);
     if let Err(error) = store.close() {
-        tracing::warn!(error = %chain(&error), "cannot keep what has arrived of a copy of volumes");
+        tracing::warn!(error = %chain(&error), "cannot save the partially received standby copy of volumes");
     }
     Err(error)
 }
@@ -83,7 +82,7 @@ fn take_changes(link: &Link, store: &mut Store, folders: usize, held: &watch::Se
     }
 }
 
-/// Applies one message of the source. `selected` is the number of the folder that changes apply to.
+/// Applies one message from the source. `selected` is the number of the directory that changes apply to.
 pub fn handle_message(
     store: &mut Store,
     folders: usize,
@@ -100,7 +99,7 @@ pub fn handle_message(
     Ok(())
 }
 
-/// Tells the source the names and hashes of one folder. The hashes come from the files themselves, so the source also mends damage.
+/// Sends the names and hashes of one directory to the source. The hashes are computed from the files themselves, so the source also repairs any damage.
 fn list(index: &Index, folder: usize, files: &Folder, link: &Link) -> Result<(), Error> {
     let (mut numbers, mut contents) = (BTreeMap::new(), Vec::new());
     for (path, id, file) in index.of_folder(folder) {

@@ -1,8 +1,6 @@
-//! Collects the source's changes on the target, and makes them count all at once.
+//! Collects the source's changes on the target, and commits them atomically.
 //!
-//! No byte of the newest state changes before the next state is complete. Writes to that state's files wait in a redo journal. New
-//! files are written directly, because no state names them yet. A commit first saves the bytes that it will overwrite, then replaces
-//! the head, and then applies the journal. After a crash, `store/repair.rs` applies the journal again, or drops it.
+//! The newest state is never modified before the next state is complete. Writes to its files go to a redo journal. New files are written directly, because no state refers to them yet. A commit first saves the bytes that it will overwrite, then replaces the head, and then applies the journal. After a crash, `store/repair.rs` replays the journal, or drops it.
 
 mod history;
 pub mod repair;
@@ -27,7 +25,7 @@ use crate::io::size::disk_space_of;
 use crate::options::Options;
 use crate::receiver::apply::Target;
 
-/// The free space is checked again after this many bytes. A change counts as at least one block of the disk.
+/// The free space is checked again after this many bytes. A change counts as at least one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const MIN_BYTES: u64 = 4096;
 
@@ -40,13 +38,13 @@ pub struct Store<'a> {
     history: History<'a>,
     /// The index of the newest state. It is empty before the first recovery point.
     committed: Index,
-    /// The index with all changes that have arrived.
+    /// The index including all received changes.
     pub index: Index,
     /// The size of the files in `index`.
     bytes: u64,
     last_id: Id,
     redo: Option<Journal>,
-    /// The disk space that applying the journal may take. A run of zeros is short in the journal, but not in its file.
+    /// The disk space that replaying the journal may take. A run of zeros is small in the journal, but takes its full size in the file.
     replay_bytes: u64,
     /// The parts of the newest state's files that the journal changes.
     overwritten: BTreeMap<Id, Vec<Range<u64>>>,
@@ -56,7 +54,7 @@ pub struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// `files` is the folder `files/` of a copy that `repair::for_changes` has prepared.
+    /// Opens the store. `files` is the `files/` directory of a copy that `repair::for_changes` has prepared.
     pub fn open(
         layout: &'a Layout,
         files: &'a Folder,
@@ -99,7 +97,7 @@ impl<'a> Store<'a> {
         self.head.held
     }
 
-    /// Takes one change for a valid path in the folder with this number.
+    /// Applies one change to a valid path in the directory with this number.
     pub fn change(&mut self, folder: usize, path: &[u8], change: Body) -> Result<(), Error> {
         let name = index::name(folder, path);
         match change {
@@ -115,7 +113,7 @@ impl<'a> Store<'a> {
             Body::Attributes(attributes) => {
                 let (_, file) = self.index.find(&name)?;
                 let before = file.memory();
-                // A clone has no spare capacity. A decoded message can have a lot, which the estimate would miss.
+                // Clone to drop spare capacity. A decoded message can have a lot of it, which the estimate would miss.
                 file.attributes = Some(attributes.clone());
                 let added = file.memory().saturating_sub(before);
                 self.use_memory(added)
@@ -179,7 +177,7 @@ impl<'a> Store<'a> {
         };
         redo.add(id, change)?;
         self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_BYTES));
-        // The journal holds all that a file has grown by, so the limit must follow the new size.
+        // The journal contains all the data that was appended to files, so the limit must follow the new size.
         let size = self.bytes.max(self.head.held.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
@@ -187,7 +185,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Fails if the file system cannot store a file of this size. In the replay of the journal, that failure would be permanent.
+    /// Fails if the file system cannot store a file of this size. If this were detected only when replaying the journal, the failure would be permanent.
     fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
         let path = path_of(id);
         let file = self
@@ -202,7 +200,7 @@ impl<'a> Store<'a> {
         result.map_err(self.files.error("resize", &path))
     }
 
-    /// Frees the space of new files that have lost their names.
+    /// Frees the space of new files that no longer have a name.
     pub fn end_pass(&mut self) -> Result<(), Error> {
         for (id, file) in self.index.remove_nameless() {
             self.overwritten.remove(&id);
@@ -216,7 +214,7 @@ impl<'a> Store<'a> {
         Ok(())
     }
 
-    /// Makes all changes count. Returns when they are on disk.
+    /// Commits all changes. Returns when they are on disk.
     pub fn commit(&mut self, mut commit: Commit) -> Result<(), Error> {
         if commit.at <= 0 {
             return Err(Error::Protocol("its time is out of range"));
@@ -246,7 +244,7 @@ impl<'a> Store<'a> {
         self.history.expire(&mut self.head, self.files, self.options)
     }
 
-    /// Writes everything that the next state needs, and returns the head that makes it count.
+    /// Writes everything that the next state needs, and returns the head that commits it.
     fn prepare(&mut self, commit: Commit) -> Result<Head, Error> {
         let overwritten = std::mem::take(&mut self.overwritten);
         let undo_bytes = self.history.undo_bytes(&self.committed, &overwritten)?;
@@ -292,7 +290,7 @@ impl<'a> Store<'a> {
             .try_for_each(|id| remove(&self.layout.file(*id)))
     }
 
-    /// Ends a session. What has arrived of a first copy is kept, so the next session need not send it again.
+    /// Ends a session. A partially received first copy is kept, so the next session does not have to send it again.
     pub fn close(self) -> Result<(), Error> {
         // A commit that has failed may still have replaced the head.
         if self.layout.head()?.is_complete() {
@@ -308,14 +306,14 @@ impl<'a> Store<'a> {
         })
     }
 
-    /// Fails if writing `bytes` could leave less space than must stay free, although the history has given way.
+    /// Fails if writing `bytes` could reduce the free space below `keep_free`, even after dropping old history.
     fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
         if self.allowance < bytes {
             let options = Options {
                 keep_free: self.options.keep_free.saturating_add(bytes),
                 ..self.options
             };
-            // The history does not give way to something that cannot fit anyway.
+            // Do not drop history for a write that cannot fit anyway.
             let max_bytes = disk_space_of(self.files)?
                 .spare(self.options.keep_free)
                 .saturating_add(self.head.held.history_bytes);
@@ -345,7 +343,7 @@ impl<'a> Store<'a> {
 }
 
 fn inside(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
-    // The kernel refuses an empty hole, and the replay of a journal must not fail.
+    // The kernel rejects an empty hole, and replaying a journal must not fail.
     if length == 0 {
         return Err(Error::Protocol("it changes an empty part of its file"));
     }

@@ -1,5 +1,4 @@
-//! Makes real folders from a recovery point of a copy. With [`Options::may_link`], no data is written, but all of it is read once to verify
-//! the checksums.
+//! Restores a recovery point of a standby copy into real directories. With [`Options::may_link`], no data is written, but all of it is read once to verify the checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,11 +27,10 @@ use crate::receiver::lock;
 use crate::sender::driver::Driver;
 use crate::sender::pass::Session;
 
-/// Fills the empty `folders` with the last recovery point up to `at`, and returns when they are on disk. Dropping the future stops the work.
+/// Restores the last recovery point at or before `at` into the empty `dirs`, and returns when they are on disk. Dropping the future stops the work.
 ///
 /// # Errors
-/// [`Error::NoRecoveryPoint`] if the copy has no recovery point up to `at`. [`Error::Damaged`] if a file has a wrong checksum. The folders are
-/// complete in that case, so that a person can rescue the other files.
+/// Returns [`Error::NoRecoveryPoint`] if there is no recovery point at or before `at`. Returns [`Error::Damaged`] if a file has a wrong checksum. The directories are still complete in that case, so that a user can rescue the other files.
 pub async fn unpack(location: &Path, at: i64, folders: Vec<PathBuf>, options: Options) -> Result<(), Error> {
     let layout = Layout(location.to_path_buf());
     cancellable(move |go_on| {
@@ -49,7 +47,7 @@ pub async fn unpack(location: &Path, at: i64, folders: Vec<PathBuf>, options: Op
     .await
 }
 
-/// Sends the folder with this number, as it was at the last recovery point up to `at`, to [`receive`](crate::receive) on the source.
+/// Sends the directory with this number, as of the last recovery point at or before `at`, to [`receive`](crate::receive) on the source.
 pub async fn send_back(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     location: &Path,
@@ -82,7 +80,7 @@ pub async fn send_back(
         .await
 }
 
-/// `folders` are numbers with their places. The caller has locked the copy.
+/// Restores each directory, given by its number and its destination path. The caller must have locked the copy.
 fn fill_all(
     layout: &Layout,
     at: i64,
@@ -113,7 +111,7 @@ fn fill_all(
 
 struct Unpacker<'a> {
     layout: &'a Layout,
-    /// Holds the earlier contents of the files that have changed since the recovery point.
+    /// A scratch directory for the earlier contents of the files that have changed since the recovery point.
     work: &'a Path,
     options: Options,
     go_on: GoOn<'a>,
@@ -121,7 +119,7 @@ struct Unpacker<'a> {
 
 struct State {
     index: Index,
-    /// The files whose contents are in the work folder.
+    /// The files whose contents are in the scratch directory.
     earlier: BTreeSet<Id>,
 }
 
@@ -181,7 +179,7 @@ impl Unpacker<'_> {
                 }
             }
         }
-        // Each new name has changed the time stamps of its directory, so the attributes come last.
+        // Creating an entry changes the timestamps of its directory, so the attributes are set last.
         for (path, _, file) in state.index.of_folder(number) {
             (self.go_on)()?;
             if let Some(attributes) = file.attributes.clone() {
@@ -206,7 +204,7 @@ impl Unpacker<'_> {
         let (parent, name) = path::split(path);
         let link = |parent| fs::linkat(fs::CWD, stored, parent, name, AtFlags::empty());
         match self.options.may_link.then(|| folder.find(parent).and_then(link)) {
-            // The folder is on another mount than the copy.
+            // Linking is off, or the directory is on a different mount than the standby copy.
             None | Some(Err(Errno::XDEV)) => {}
             Some(linked) => return linked.map_err(folder.error("link", path)),
         }
@@ -216,7 +214,7 @@ impl Unpacker<'_> {
         copy_contents(stored, &file.map_err(folder.error("open", path))?).map_err(failed("copy", stored))
     }
 
-    /// Fails unless the folder's disk has space for a duplicate of the file.
+    /// Fails unless the directory's disk has space for a duplicate of the file.
     fn ensure_space(&self, folder: &Folder, stored: &Path) -> Result<(), Error> {
         (self.go_on)()?;
         let blocks = fs::stat(stored)

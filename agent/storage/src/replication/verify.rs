@@ -14,7 +14,7 @@ use crate::io::folder::Folder;
 use crate::io::link::GoOn;
 use crate::io::threads;
 
-/// Reads all files in `location`, which has the folder with this number. Fails with [`Error::Damaged`] if any checksum differs.
+/// Reads all files in `location`, which contains the restored directory with this number. Fails with [`Error::Damaged`] if any checksum differs.
 pub fn verify(index: &Index, number: usize, location: &Path, go_on: GoOn) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     let (paths, expected): (Vec<&[u8]>, Vec<Checksum>) = index

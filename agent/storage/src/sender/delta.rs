@@ -1,5 +1,4 @@
-//! Finds the part of a folder that has changed since the last pass. The programs are stopped or frozen
-//! meanwhile, so an unchanged file must cost no more than a check of its time stamps.
+//! Finds the part of a directory that has changed since the last pass. The programs are stopped or frozen meanwhile, so an unchanged file must cost no more than a check of its timestamps.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::io::link::GoOn;
 use crate::io::scan::{Omitted, Scanner};
 use crate::io::stamps;
 
-/// A subset of a folder that can be sent independently of the rest.
+/// A subset of a directory that can be sent independently of the rest.
 pub struct Delta {
     /// The names of the replica that belong to the subset.
     pub old: BTreeSet<Vec<u8>>,
@@ -25,7 +24,7 @@ pub struct Delta {
     pub omitted: Omitted,
 }
 
-/// `incomplete` are the directories that the last scan did not list completely.
+/// Finds the changed subset. `incomplete` lists the directories that the last scan did not list completely.
 pub fn scan(
     folder: &Folder,
     replica: &Replica,
@@ -65,8 +64,7 @@ pub fn scan(
     })
 }
 
-/// The other names that `arrange` must see: hard links of changed files, names that the temporary directory
-/// must avoid, and the directories whose time stamps may change on the target.
+/// Returns the additional names that `arrange` needs: hard links of changed files, names that the temporary directory must avoid, and directories whose timestamps may change on the target.
 fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTreeSet<Vec<u8>> {
     let mut is_changed = vec![false; replica.files.len()];
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
@@ -103,15 +101,13 @@ pub fn barrier() -> Option<Time> {
     None
 }
 
-/// Whether all changes were made before the [`barrier`]. The scan then shows the folder as it was at the
-/// barrier, whatever was written since. Time stamps in whole seconds cannot prove that.
+/// Whether all changes were made before the [`barrier`]. If so, the scan shows the directory as it was at the barrier, regardless of later writes. Timestamps in whole seconds cannot prove that.
 pub fn is_older(tree: &Tree, barrier: Time) -> bool {
     tree.values()
         .all(|entry| entry.stamp.changed.nanos != 0 && entry.stamp.changed <= barrier)
 }
 
-/// Fails if the folder has changed since [`scan`]. `rest` is the replica without the delta. A new or removed
-/// name shows in the stamp of its directory.
+/// Fails if the directory has changed since [`scan`]. `rest` is the replica without the delta. A new or removed name shows up in the stamp of its directory.
 pub fn check_unchanged(folder: &Folder, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
     let unchanged = rest
         .into_iter()

@@ -1,4 +1,4 @@
-//! Runs the steps of a sending session on a thread that may block, and decides how many passes are worth making.
+//! Runs the steps of a sending session on a blocking thread, and decides how many passes are worthwhile.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use super::pass::Pass;
 use crate::error::Error;
 use crate::io::link::{self, Link, Pump, blocking};
 
-/// Another pass cannot save much time after a pass that is as short as this.
+/// After a pass this short, another pass cannot save much time.
 const SHORT: Duration = Duration::from_millis(500);
 const MAX_PASSES: usize = 6;
 
-/// After an error, or after one of its futures was dropped, a driver is of no more use. Dropping the driver stops its work.
+/// A driver cannot be used again after an error, or after one of its futures was dropped. Dropping the driver stops its work.
 pub struct Driver<S> {
-    /// Missing while a thread works with it, and after a failure.
+    /// The connection and the session. `None` while a thread uses them, and after a failure.
     state: Option<(Link, S)>,
     pump: Pump,
 }
@@ -47,7 +47,7 @@ impl<S: Send + 'static> Driver<S> {
         }
     }
 
-    /// Repeats passes while they get clearly shorter, and returns the last pass.
+    /// Repeats passes as long as they get significantly shorter, and returns the last pass.
     pub async fn catch_up(&mut self, live: fn(&mut S, &Link) -> Result<Pass, Error>) -> Result<Pass, Error> {
         let mut pass = self.run(live).await?;
         for _ in 1..MAX_PASSES {

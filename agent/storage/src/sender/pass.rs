@@ -8,8 +8,7 @@
 //! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That write-protects all dirty pages, and
 //!   the next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
 //!
-//! Of a large file on ext4, a pass reads only the parts that the kernel has reported (`tracking.rs`).
-//! While the programs are stopped or frozen, a pass lists only the directories that have changed (`delta.rs`).
+//! For a large file on ext4, a pass reads only the parts that the kernel has reported as written (`tracking.rs`). While the programs are stopped or frozen, a pass lists only the directories that have changed (`delta.rs`).
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,10 +29,10 @@ use crate::io::pages::Changes;
 use crate::io::scan;
 use crate::options::Options;
 
-/// With fewer names, a second check of all time stamps is faster than [`delta::barrier`].
+/// Below this number of names, checking all timestamps a second time is faster than [`delta::barrier`].
 const MIN_NAMES_FOR_BARRIER: usize = 2000;
 
-/// What a pass has done. Sizes are in bytes.
+/// The statistics of a pass. Sizes are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Pass {
     /// The size of the files that may have changed, and were read.
@@ -42,28 +41,28 @@ pub struct Pass {
     /// The number of names that were compared with the target, beyond a check of their time stamps.
     pub compared: usize,
     pub took: Duration,
-    /// The mount points inside the folder. They were left out.
+    /// The mount points inside the directory, which were skipped.
     pub mounts: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Programs may write.
+    /// The programs are running, and may write.
     Live,
-    /// A change is an error.
+    /// The programs are stopped, so any change is an error.
     Still,
     /// Like `Still`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of large files afterwards.
     Frozen,
 }
 
-/// What the sender keeps between passes.
+/// The sender's state between passes.
 pub struct Session {
     location: PathBuf,
     options: Options,
     replica: Replica,
     /// The part of the replica that a frozen pass has split off. [`Session::send_snapshots`] merges it back.
     delta: Replica,
-    /// The directories whose contents the replica may lack, whatever their time stamps say.
+    /// The directories whose contents may be missing from the replica, regardless of their timestamps.
     incomplete: Vec<Vec<u8>>,
     progress: watch::Sender<Progress>,
     snapshots: Vec<Snapshot>,
@@ -86,7 +85,7 @@ impl Session {
     }
 
     pub fn learn_target(&mut self, link: &Link) -> Result<(), Error> {
-        // A missing folder is an error before the target does any work.
+        // Fail on a missing directory before the target does any work.
         Folder::open(&self.location, "source")?;
         loop {
             match link.receive()? {
@@ -122,7 +121,7 @@ impl Session {
         })
     }
 
-    /// A pass that does not wait for the target. The session may go on after [`Error::StillWritten`].
+    /// Runs a pass without waiting for the target. The session can continue after [`Error::StillWritten`].
     pub fn send_changes(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
         let (start, sent_before) = (Instant::now(), link.sent());
         self.progress.send_modify(|progress| {
@@ -189,7 +188,7 @@ impl Session {
             link,
             progress: &self.progress,
             is_last: true,
-            // A write after the scan shows in its time stamp, and one before the scan in these changes.
+            // A write after the scan shows in the file's timestamp. A write before the scan shows in these changes.
             changes: &self.tracking.changes(folder),
         };
         let may_wait = mode == Mode::Frozen && folder.has_reliable_stamps();
@@ -205,7 +204,7 @@ impl Session {
         })
     }
 
-    /// Must follow each pass in [`Mode::Frozen`].
+    /// Sends the contents of the snapshots. Must be called after each pass in [`Mode::Frozen`].
     pub fn send_snapshots(&mut self, link: &Link) -> Result<(), Error> {
         let transfer = Transfer {
             folder: &Folder::open(&self.location, "source")?,

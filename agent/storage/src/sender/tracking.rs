@@ -9,9 +9,9 @@ use crate::core::entry::Tree;
 use crate::io::folder::Folder;
 use crate::io::pages::{Changes, Watch};
 
-/// Reading a smaller file completely takes only milliseconds.
+/// Smaller files are not traced, because reading them completely takes only milliseconds.
 const MIN_BYTES: u64 = 20 << 20;
-/// The sessions of a process share the kernel's filter.
+/// The max number of traced files per session. All sessions of a process share the kernel's filter.
 const MAX_FILES: usize = 120;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct Tracking {
 }
 
 impl Tracking {
-    /// Whether the next pass would be too early to have watched the files that it finds.
+    /// Whether an extra scan is needed first, so that the large files are already watched when the next pass reads them.
     pub fn needs_scan(&self, folder: &Folder) -> bool {
         self.inodes.is_none() && folder.can_be_traced()
     }
@@ -44,7 +44,7 @@ impl Tracking {
         );
     }
 
-    /// For a pass that next syncs the file system.
+    /// Returns and resets the changes. The caller must then sync the file system.
     pub fn take_changes(&mut self, folder: &Folder) -> Changes {
         if let Err(error) = self.follow(folder) {
             tracing::info!(error = %chain(&error), "the kernel's tracer cannot be used, so a copy reads each changed file completely");
@@ -56,7 +56,7 @@ impl Tracking {
             .unwrap_or_default()
     }
 
-    /// For a pass that does not sync. The pages stay dirty, so the next pass has to read them again.
+    /// Returns the changes without resetting them, for a pass that does not sync. The pages stay dirty, so the next pass has to read them again.
     pub fn changes(&self, folder: &Folder) -> Changes {
         self.watch
             .as_ref()

@@ -23,37 +23,37 @@ use crate::io::link::Link;
 use crate::io::pages::{Changes, now};
 use crate::io::threads;
 
-/// Reading a smaller file takes less time than a snapshot of it.
+/// Smaller files are read directly, which is faster than taking a snapshot.
 const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;
-/// A snapshot first writes the file's dirty pages to disk. Reading fewer changed bytes takes less time.
+/// Fewer changed bytes than this are read directly. That is faster than a snapshot, which first writes the file's dirty pages to disk.
 const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
-/// Each snapshot is an open file.
+/// The number of snapshots is limited, because each one is an open file.
 const MAX_SNAPSHOTS: usize = 256;
 
-/// A file is read completely again this long after it was first read in parts. That would mend what the kernel's trace has missed.
+/// A file is read completely again this long after it was first read partially. This repairs anything that the kernel's trace has missed.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
-/// A file that has grown by more spans is read completely, which skips holes faster.
+/// A file that has grown by more spans than this is read completely, which skips holes faster.
 const MAX_NEW_SPANS: u64 = 1 << 16;
 
-/// A file whose contents are sent later, as they were during the pass.
+/// A snapshot of a file, taken during a pass and sent later.
 pub struct Snapshot {
     number: usize,
     path: Vec<u8>,
     entry: Entry,
     file: fs::File,
-    /// `None`: the whole file has to be read.
+    /// The blocks to read, or `None` for the whole file.
     marks: Option<Marks>,
 }
 
-/// How far a copy is. Sizes are in bytes.
+/// The progress of a transfer. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Progress {
-    /// The number of the pass, from 1. It is 0 while the target lists what it has.
+    /// The number of the pass, starting at 1. It is 0 while the target lists its data.
     pub pass: u32,
-    /// How much this pass has read, and how much it must read. Holes count, too.
+    /// How much this pass has read so far. Like `to_read`, this includes holes.
     pub read: u64,
     pub to_read: u64,
-    /// What all passes have sent.
+    /// The total sent by all passes.
     pub sent: u64,
 }
 
@@ -66,9 +66,9 @@ pub struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Returns the bytes that were read. Files that were read completely, and whose ctime is before `settled_before`, become settled.
+    /// Sends the differences, and returns the number of bytes read. Files that were read completely, and whose ctime is before `settled_before`, become settled.
     ///
-    /// If there is a list for `snapshots`, large files are not read, as far as the file system has reflinks. They join that list.
+    /// If `snapshots` is given and the file system supports reflinks, large files are added to that list instead of being read.
     pub fn send(
         &self,
         replica: &mut Replica,
@@ -134,16 +134,16 @@ impl Transfer<'_> {
         Ok(to_read)
     }
 
-    /// The blocks that the pass has to read, or `None` for the whole file. Also notes whether the next pass may rely on the trace.
+    /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the next pass may rely on the trace.
     fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<Marks> {
         let (inode, size) = (entry.stamp.inode, entry.stamp.size);
         let (watched, was_tracked) = (self.changes.get(&inode.number), file.tracked == Some(inode));
-        // A pass that has not synced leaves dirty pages from before the watch, and the kernel would not report writes to these.
+        // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not report writes to these pages.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
-        // A long write goes on after it has set the file's time stamp.
+        // A long write can continue after it has set the file's timestamp.
         if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
             file.settled = None;
         }
@@ -187,7 +187,7 @@ impl Transfer<'_> {
     /// Returns the numbers of the files that could not be opened any more.
     fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
         let (replica, missed) = (Mutex::new(replica), Mutex::new(HashSet::new()));
-        // While the program runs, it keeps half of the processors.
+        // While the program runs, leave half of the CPUs to it.
         let threads = threads::max().div_ceil(if self.is_last { 1 } else { 2 });
         content::read(self.folder, jobs, threads, |job, piece| {
             self.link.check()?;
@@ -226,7 +226,7 @@ impl Transfer<'_> {
         Ok(missed.into_inner())
     }
 
-    /// Returns whether the file was still there.
+    /// Returns whether the file still existed.
     fn send_attributes(&self, file: &mut File, path: &[u8], entry: &Entry) -> Result<bool, Error> {
         self.link.check()?;
         let found = self

@@ -1,4 +1,4 @@
-//! This crate's transfer functions, each executed by a worker of its own.
+//! This crate's transfer functions, each run in its own worker process.
 
 use std::path::PathBuf;
 
@@ -12,14 +12,14 @@ use super::protocol::{ReplicatorRequest, Request, SenderRequest};
 use crate::replication::{Commit, Held};
 use crate::{Error, Options, Pass, Progress, Size};
 
-/// A folder whose list fits into this many bytes, about 2,000 files, is measured without a worker.
+/// A directory whose file list fits into this many bytes (about 2,000 files) is measured without a worker.
 const SMALL_FOLDER_MEMORY: u64 = 2 << 20;
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for T {}
 
-/// Returns the command for a program that calls [`serve_transfer`](super::serve_transfer).
+/// Starts workers. The function returns the command for a program that calls [`serve_transfer`](super::serve_transfer).
 #[derive(Clone, Copy)]
 pub struct Launcher(pub fn() -> Command);
 

@@ -15,11 +15,11 @@ pub enum Request {
     Receive {
         folder: PathBuf,
     },
-    /// [`SenderRequest`]s follow.
+    /// Starts a sender. [`SenderRequest`]s follow.
     Send {
         folder: PathBuf,
     },
-    /// [`ReplicatorRequest`]s follow.
+    /// Starts a replicator. [`ReplicatorRequest`]s follow.
     Copy {
         folders: Vec<PathBuf>,
     },

@@ -1,4 +1,4 @@
-//! A copy is always one consistent snapshot, and has its earlier recovery points: after random changes, broken connections, power cuts and full disks.
+//! A standby always has one consistent snapshot and its earlier recovery points, after random changes, broken connections, power cuts and full disks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ fn commit(at: i64) -> Option<Commit> {
     Some(Commit { at, pause_ms: 0 })
 }
 
-/// Keeps the source as it is now in the folder `expected-AT`.
+/// Saves the current state of the source in the directory `expected-AT`.
 fn remember(disk: &Disk, at: i64) {
     sh(
         &disk.source,

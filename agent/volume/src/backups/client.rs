@@ -1,7 +1,6 @@
-//! Starts the process that works on the repository (`worker.rs`), and defines what the two say to each other.
+//! Starts the process that works on the repository (`worker.rs`), and defines the protocol between it and the agent.
 //!
-//! The work needs much memory, cannot be cancelled, and may hang on a dead NFS server. A process of its own keeps all that away from
-//! the agent. The secrets reach it through a socket, because other users can read a command line.
+//! The work needs a lot of memory, cannot be cancelled, and may hang on a dead NFS server. A separate process isolates the agent from that. Secrets are passed through a socket, because other users can read a command line.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use crate::error::VolumeError;
 use crate::process::own_command;
 
-/// The longest time in which the work may make no progress.
+/// Max time without progress.
 const SILENCE: Duration = Duration::from_secs(30 * 60);
 
 /// The work of the backup process. The comment of each variant describes its response.
@@ -50,7 +49,7 @@ pub struct WorkRequest {
     pub work: Work,
 }
 
-/// Dropping the future ends the work.
+/// Dropping the future kills the worker.
 pub async fn run_worker<T: DeserializeOwned>(
     repository: &RepositoryItem,
     work: Work,

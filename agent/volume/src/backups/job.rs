@@ -1,4 +1,4 @@
-//! What the steps of every job need: the job's item, the node's volumes, the repository, and the report to the managers.
+//! The context that all job steps share: the job's assignment, the node's volumes, the repository, and the report to the managers.
 
 use serde::de::DeserializeOwned;
 use skep_manager::Clock;
@@ -45,7 +45,7 @@ impl Job {
         self.item.borrow().clone()
     }
 
-    /// Tells users which step has begun.
+    /// Reports that a new step has begun, and resets the progress.
     pub fn say(&self, step: &str) {
         self.report
             .send_modify(|report| (report.status.text, report.status.done_bytes) = (step.to_string(), 0));

@@ -12,8 +12,7 @@ use skep_storage::backups::Backup;
 /// The value of `--recover` that takes over nothing.
 pub const NONE: &str = "none";
 
-/// The volumes of each swarm that this swarm does not know, each with its newest backup, newest first. The key is the swarm's id.
-/// `backups` must be oldest first. A backup from the future is ignored, because it would always be the newest.
+/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each has its newest backup, newest first. `backups` must be sorted oldest first. Backups with a future timestamp are ignored, because they would always be the newest.
 fn unknown_volumes<'a>(
     state: &ClusterState,
     backups: &'a [Backup],
@@ -101,7 +100,7 @@ pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -
         if state.volumes.contains_key(&volume.id) {
             return Some(format!("{name} of {}: backup {id}, {old} old", volume.hostname));
         }
-        // A volume that was removed and created again gives way to the newer one.
+        // A volume that was removed and recreated is superseded by the newer one.
         let successor = lookup::successor(state, volume)?;
         let is_imported = volumes.iter().any(|other| other.id == successor.id);
         (!is_imported).then(|| {

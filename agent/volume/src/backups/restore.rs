@@ -1,8 +1,6 @@
-//! Restores volumes from a backup or a copy. Fetches the data beside the volumes while the tasks run, waits until the managers have stopped the
-//! tasks, and then swaps the data. The present data is kept under another name.
+//! Restores volumes from a backup or a standby. Fetches the data next to the volumes while the tasks run, waits until the managers have stopped the tasks, and then swaps the data. The previous data is retained under another name.
 //!
-//! Each step may be cut short by a crash, and is then repeated. Once the first volume may have been swapped, the restore never gives up.
-//! Otherwise a task could start on volumes from different points in time.
+//! A crash may interrupt any step, which is then repeated. Once the first volume may have been swapped, the restore never gives up. Otherwise a task could start on volumes from different points in time.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -24,7 +22,7 @@ use crate::replication::rounds;
 
 const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The steps of a restore that touch the node. Each may be repeated.
+/// The steps of a restore that change the node. Each is idempotent.
 #[async_trait]
 trait Steps: Sync {
     /// Does nothing if an earlier attempt has fetched the data.
@@ -66,7 +64,7 @@ async fn restore(
                     kept.join(", ")
                 ));
             }
-            // If the marks cannot be read, the swap may have begun.
+            // If the marker files cannot be read, assume that the swap has begun.
             Err(error) if !(error.is_transient && is_fetched) && steps.has_begun_swap() == Ok(false) => {
                 return Err(error);
             }
@@ -80,7 +78,7 @@ async fn restore(
     }
 }
 
-/// This file exists in the first work folder from just before the first rename.
+/// This marker is created in the first volume's work directory just before the first rename.
 fn swap_mark(paths: &VolumePaths) -> PathBuf {
     paths.work.join("swapping")
 }

@@ -117,7 +117,7 @@ fn page(xml: &str) -> Option<Page> {
 }
 
 impl S3 {
-    /// The calls of [`Storage`] must come from threads outside of `runtime`.
+    /// The [`Storage`] methods must be called from threads outside `runtime`.
     pub fn new(item: &RepositoryItem, runtime: Handle) -> Result<S3, String> {
         let location = &item.location;
         let (name, prefix) = split(location).ok_or_else(|| {
@@ -312,7 +312,7 @@ impl Storage for S3 {
             .ok_or_else(|| format!("the key may not remove {name} in {}", self.item.location))
     }
 
-    /// Asks to delete a file that does not exist.
+    /// Checks the permission by deleting a file that does not exist.
     fn may_remove(&self) -> Result<bool, String> {
         Ok(self.delete("snapshots/may-skep-delete")?.is_some())
     }

@@ -1,5 +1,4 @@
-//! Makes one backup. Runs the dumps, copies the volumes into folders beside them, and freezes the containers for the last pass of that
-//! copy. Then stores the copy in the repository, while the containers run again. Decides how long the freeze may take.
+//! Makes one backup. Runs the dumps, copies the volumes into scratch directories, and freezes the containers for the last pass of that copy. Then stores the copy in the repository, while the containers run again. Decides how long the freeze may take.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,7 +27,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A health check never lowers the limit below this.
 const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// How often the copy is made if a program that is not frozen writes during the last pass, such as a task that has just started.
+/// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has just started.
 const ATTEMPTS: usize = 3;
 const PROGRESS: Duration = Duration::from_secs(2);
 
@@ -38,7 +37,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     for (name, _) in &volumes {
         records.push(verify(&job.store, &job.context, name).await?);
     }
-    // No task is frozen for a backup that cannot be stored.
+    // Check the repository first, so that no task is frozen for a backup that cannot be stored.
     job.say("opening the repository");
     job.work::<Vec<Backup>>(Work::List).await?;
     let dumped = dump(job, &volumes).await;
@@ -101,7 +100,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     ))
 }
 
-/// The job's volumes with the folders of their data. A volume of a task is left out if its data is elsewhere, as on NFS.
+/// The job's volumes with their data directories. Volumes whose data is elsewhere, such as on NFS, are omitted.
 async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
     let (store, mut volumes) = (&job.store, Vec::new());
     for volume in job.item().job.volumes {
@@ -159,7 +158,7 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeErro
     Ok(())
 }
 
-/// Makes the volumes' folders a consistent snapshot. Returns its time, and for how long containers were frozen.
+/// Copies the volumes into `dirs` as a consistent snapshot. Returns its time, and how long containers were frozen.
 async fn copy(
     job: &Job,
     volumes: &[(String, PathBuf)],
@@ -182,7 +181,7 @@ async fn copy(
         let mut senders = try_join_all(starts).await?;
         let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
         ensure_complete(&try_join_all(passes).await?)?;
-        // A small volume has changed while a large one was copied.
+        // A small volume may have changed while a large one was copied.
         if senders.len() > 1 {
             let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
             try_join_all(passes).await?;

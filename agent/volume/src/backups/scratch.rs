@@ -1,5 +1,4 @@
-//! The work folders of one job. Each lies beside a volume's data, so that a rename can put fetched data in place. They only ever hold
-//! copies. A note in the state directory names them, so that they are removed even after a crash.
+//! The scratch directories of one job. Each is next to a volume's data, so that a rename can put fetched data in place. They only ever hold copies. A manifest in the state directory lists them, so that they are removed even after a crash.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,12 +39,12 @@ impl Scratch {
         Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"))
     }
 
-    /// The jobs that have a note.
+    /// The ids of the jobs that have a manifest.
     pub fn job_ids(state_dir: &Path) -> Result<Vec<String>, VolumeError> {
         Scratch::noted(state_dir, OF_JOB)
     }
 
-    /// The scratches of volumes that have a note.
+    /// The per-volume scratch areas that have a manifest.
     pub fn of_volumes(state_dir: &Path) -> Result<Vec<Scratch>, VolumeError> {
         let of_volume = |hash: String| Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"));
         Ok(Scratch::noted(state_dir, OF_VOLUME)?
@@ -54,7 +53,7 @@ impl Scratch {
             .collect())
     }
 
-    /// Lists the notes whose names begin with `prefix`, and returns the names without the prefix.
+    /// Lists the manifests whose names begin with `prefix`, and returns the names without the prefix.
     fn noted(state_dir: &Path, prefix: &str) -> Result<Vec<String>, VolumeError> {
         let folder = state_dir.join(NOTES);
         let notes = in_place(|| if_found(disk::list(&folder))).on_file("list", &folder)?;
@@ -62,7 +61,7 @@ impl Scratch {
         Ok(notes.iter().flatten().filter_map(id).collect())
     }
 
-    /// Differs for each job, and for each volume.
+    /// Unique per job and per volume.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -71,7 +70,7 @@ impl Scratch {
         Ok(in_place(|| exists(&self.note))?)
     }
 
-    /// The paths that the note names.
+    /// The paths listed in the manifest.
     pub fn all_paths(&self) -> Result<Vec<VolumePaths>, VolumeError> {
         let text = in_place(|| if_found(fs::read_to_string(&self.note))).on_file("read", &self.note)?;
         let paths = |(number, live): (usize, &str)| VolumePaths {
@@ -86,7 +85,7 @@ impl Scratch {
             .collect())
     }
 
-    /// Makes an empty work folder beside the data of each volume. Returns the volumes with the folders that take their copies.
+    /// Creates an empty scratch directory next to each volume's data. Returns the directory that receives each volume's copy.
     pub async fn begin(&self, volumes: &[(String, PathBuf)]) -> Result<Vec<VolumeDir>, VolumeError> {
         self.remove_folders().await?;
         let text: String = volumes
@@ -97,7 +96,7 @@ impl Scratch {
         in_place(|| disk::make_folder(notes).and_then(|()| disk::replace(&self.note, text.as_bytes())))
             .on_file("write", &self.note)?;
         let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
-            // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
+            // Parents get the default mode. Only root may enter the directories that `make_folder` creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::make_folder(&paths.incoming()).on_file("create", paths.incoming())?;
@@ -108,7 +107,7 @@ impl Scratch {
         in_place(|| volumes.iter().zip(all_paths).map(make).collect())
     }
 
-    /// The note stays.
+    /// Keeps the manifest.
     pub async fn remove_folders(&self) -> Result<(), VolumeError> {
         for VolumePaths { work, .. } in self.all_paths()? {
             blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
@@ -117,7 +116,7 @@ impl Scratch {
     }
 
     pub async fn clear(&self) -> Result<(), VolumeError> {
-        // A disk that takes no writes must not hold up a task that has its data.
+        // Avoid needless writes: a disk that rejects them must not block a task whose data is already in place.
         if !self.is_noted()? {
             return Ok(());
         }
@@ -126,7 +125,7 @@ impl Scratch {
     }
 }
 
-/// Docker follows symbolic links in the source of a bind mount. So a link in fetched data could give a task any folder of this host.
+/// Fails if a task's bind mount passes through a symbolic link in the fetched data. Docker follows such links, so they could give a task any directory of this host.
 pub fn ensure_plain_mounts(items: &Items, dirs: &[VolumeDir]) -> Result<(), VolumeError> {
     for source in items.tasks.values().flat_map(|task| bound(&task.spec)) {
         for VolumeDir { volume, folder } in dirs.iter().filter(|dir| is_within(source, &dir.volume)) {

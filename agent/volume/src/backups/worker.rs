@@ -17,14 +17,14 @@ use tokio::time::timeout;
 use super::client::{Work, WorkRequest};
 use super::s3::S3;
 
-/// Each report of progress becomes an entry in the Raft log.
+/// Each progress report becomes an entry in the Raft log.
 const PROGRESS: Duration = Duration::from_secs(2);
 
 /// # Errors
-/// The agent has not started this process.
+/// This process was not started by the agent.
 pub async fn run() -> anyhow::Result<()> {
     serve(handle).await?;
-    // A return would wait for work that cannot be cancelled.
+    // Returning would wait for work that cannot be cancelled.
     std::process::exit(0)
 }
 

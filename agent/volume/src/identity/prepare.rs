@@ -1,8 +1,7 @@
 //! Gives a task's volumes the data that the managers expect, before the task's container is created and before it starts. Also says
 //! when a task must wait for a restore. The reconciler calls both.
 //!
-//! Nothing is deleted: other data under a volume's name is retained. The work may be given up at any step, because its task is gone
-//! or the agent ends. The marker is written last, so the next attempt begins again. [`Preparer::sweep`] removes what was fetched.
+//! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step, because its task is gone or the agent stops. The marker is written last, so the next attempt starts over. [`Preparer::sweep`] removes partial downloads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,7 +37,7 @@ type Failure = Option<(Instant, VolumeError)>;
 
 pub struct Preparer {
     store: Store,
-    /// Whoever works on the [`Scratch`] of a volume holds its lock. The key is the name of the scratch.
+    /// One lock per [`Scratch`], by its name. The lock is held during all work on that scratch directory.
     locks: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Failure>>>>,
     download_ended: Notify,
 }
@@ -52,8 +51,7 @@ impl Drop for NotifyAtEnd<'_> {
     }
 }
 
-/// Why the task must not start now. The managers may assign a task just as a restore begins to swap its data.
-/// A task of a job is not stopped for a swap. The swap waits for that task, so that task must not wait for the swap.
+/// Returns why the task must not start now. The managers may assign a task just as a restore begins to swap its data. A job's task is not stopped for a swap. The swap waits for that task, so the task must not wait for the swap.
 pub fn swap_in_the_way(items: &Items, task_id: &str) -> Option<String> {
     let is_stopped = |task: &&TaskItem| task.desired_state != TaskState::Complete as i32;
     let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
@@ -86,7 +84,7 @@ impl Preparer {
         }
     }
 
-    /// Removes the work folders of downloads that were given up: at once, and after each download. Runs for ever.
+    /// Removes the work directories of cancelled downloads: at once, and after each download. Runs forever.
     pub async fn sweep(&self) {
         loop {
             let warn = |error: &VolumeError| {
@@ -102,7 +100,7 @@ impl Preparer {
         }
     }
 
-    /// Returns false if a download is under way.
+    /// Returns `false` if a download is in progress.
     async fn sweep_once(&self) -> Result<bool, VolumeError> {
         let mut swept = Ok(true);
         for scratch in Scratch::of_volumes(&self.store.state_dir)? {
@@ -116,10 +114,10 @@ impl Preparer {
         swept
     }
 
-    /// `mounts` are the task's, with their templates expanded.
+    /// Prepares the task's volumes. `mounts` are the task's mounts, with their templates expanded.
     ///
     /// # Errors
-    /// The task must wait. The text is for users.
+    /// When the task must wait. The message is meant for users.
     pub async fn prepare(&self, items: &Items, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
         if let Some(reason) = swap_in_the_way(items, task_id) {
             return Err(reason);
@@ -159,7 +157,7 @@ impl Preparer {
             Step::Use | Step::Create => Ok(()),
             Step::Wait(reason) => Err(VolumeError::permanent(reason)),
             Step::Mark => match mark(&self.store, item.expected.clone()).await {
-                // The data is the right one. A full disk or a read-only parent folder must not hold up its task.
+                // The data is correct. A full disk or a read-only parent directory must not block its task.
                 Err(error)
                     if [VolumeSource::Adopt, VolumeSource::Existing].contains(&item.source())
                         && !error.is_transient =>
@@ -178,7 +176,7 @@ impl Preparer {
                 if let Some((_, error)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
                     return Err(error.clone());
                 }
-                // A repository that cannot be opened costs nothing, so that attempt is repeated soon.
+                // A failed attempt to open the repository costs nothing, so it is retried without the delay.
                 let explain = |error: VolumeError| {
                     VolumeError::permanent(format!(
                         "cannot restore volume {name} from its backup: {}. 'skep volume choose {}' offers other data",
@@ -199,7 +197,7 @@ impl Preparer {
         }
     }
 
-    /// The folder that containers mount. Creates a missing Docker volume, and fails if a running container uses the folder.
+    /// Returns the directory that containers mount. Creates a missing Docker volume, and fails if a running container uses the directory.
     async fn unused_folder(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
         let live = self
             .store

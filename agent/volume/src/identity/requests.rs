@@ -10,7 +10,7 @@ use skep_orchestrator::volume::records::choice::{self, Choice};
 use skep_orchestrator::volume::records::decision::{Decision, decide};
 use skep_orchestrator::volume::records::group::Group;
 
-/// A volume, and the data that a person can choose for it.
+/// A volume, and the data that the user can choose for it.
 #[derive(Serialize, Deserialize)]
 pub struct Description {
     pub id: String,
@@ -37,7 +37,7 @@ pub struct Choose {
 }
 
 /// # Errors
-/// The text is for users.
+/// When the volume is not found. The message is meant for users.
 pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<Description> {
     let record = choice::find(state, reference).map_err(|text| anyhow!(text))?;
     let group = Group::of_volume(state, record);
@@ -64,7 +64,7 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 }
 
 /// # Errors
-/// The text is for users.
+/// When the volume is not found or has changed, or the choice is invalid. The message is meant for users.
 pub fn choose(state: &ClusterState, request: Choose) -> anyhow::Result<Change> {
     let record = choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(

@@ -33,7 +33,7 @@ impl WatchdogConfig {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeaseConfig {
     pub item: LeaseItem,
-    /// The tasks that may write to these folders need the lease.
+    /// The tasks that may write to these directories need the lease.
     pub folders: Vec<PathBuf>,
 }
 
@@ -52,7 +52,7 @@ pub struct Notes {
     pub expiring: Epochs,
 }
 
-/// All functions block.
+/// The files that the agent and the watchdog share. All methods block.
 #[derive(Clone)]
 pub struct Files {
     config: PathBuf,
@@ -91,7 +91,7 @@ impl Files {
         read(&self.notes)
     }
 
-    /// Does not wait for a disk.
+    /// Does not fsync.
     pub fn write_notes(&self, notes: &Notes) -> Result<(), FileError> {
         let bytes = serde_json::to_vec(notes).map_err(io::Error::other);
         bytes
@@ -99,7 +99,7 @@ impl Files {
             .on_file("write", &self.notes)
     }
 
-    /// The lock that the watchdog holds while it runs. `None`: a watchdog has it.
+    /// Tries to take the lock that the watchdog holds while it runs. Returns `None` if a watchdog has it.
     pub fn lock(&self) -> Result<Option<File>, FileError> {
         let file = File::create(&self.lock).on_file("create", &self.lock)?;
         match file.try_lock() {
@@ -110,10 +110,10 @@ impl Files {
     }
 }
 
-/// A missing file is the default value.
+/// Reads a JSON file. A missing file yields the default value.
 pub fn read<T: DeserializeOwned + Default>(path: &Path) -> Result<T, FileError> {
     let bytes = if_found(disk::read(path)).on_file("read", path)?;
-    // An error of the parser could quote a key.
+    // Drop the parser's error, because it could quote a secret key.
     let parse = |bytes: Vec<u8>| {
         serde_json::from_slice(&bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))
     };

@@ -25,7 +25,7 @@ use host::{Host, System};
 
 /// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after about this time.
 const TICK: Duration = Duration::from_millis(400);
-/// How often the Engine is asked for the containers while the renewals succeed. When they stop, it is asked at each tick.
+/// How often the Engine is polled for the containers while renewals succeed. When they fail, it is polled at each tick.
 const SEARCH: Duration = Duration::from_secs(5);
 
 struct Watchdog<'a, H> {
@@ -35,12 +35,12 @@ struct Watchdog<'a, H> {
     run: u64,
     config: RefCell<WatchdogConfig>,
     clients: RefCell<BTreeMap<String, LeaseClient>>,
-    /// The freezer files of each lease's containers, as far as the Engine has ever told.
+    /// The last known freezer files of each lease's containers.
     freezer_files: RefCell<BTreeMap<String, Vec<PathBuf>>>,
 }
 
 /// # Errors
-/// The watchdog cannot begin. What an earlier watchdog has frozen stays frozen, and the agent starts another watchdog.
+/// The watchdog cannot start. What an earlier watchdog has frozen stays frozen, and the agent starts another watchdog.
 pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let files = Files::new(state_dir, run_dir);
     let Some(_lock) = files.lock()? else { return Ok(()) };
@@ -79,7 +79,7 @@ impl<H: Host> Watchdog<'_, H> {
         self.config.replace(config);
     }
 
-    /// Ends when the config is from another version of Skep.
+    /// Stores the armed epochs and reloads the config at each tick. Returns when the config is from another version of Skep.
     async fn keep_files(&self, mut stored: Epochs) {
         loop {
             sleep(TICK).await;
@@ -185,7 +185,7 @@ impl<H: Host> Watchdog<'_, H> {
         }
     }
 
-    /// Freezes again and again, because the end of a backup or a user may thaw a container.
+    /// Applies the verdicts. Repeats each freeze, because a user or the end of a backup may thaw a container.
     fn carry_out(&self, notes: &mut Notes, now: Duration) {
         let (clients, freezer_files) = (self.clients.borrow(), self.freezer_files.borrow().clone());
         let with = |verdict| -> BTreeSet<PathBuf> {

@@ -1,5 +1,4 @@
-//! Runs the witness in the agent: answers renewals over UDP, stores votes, and reports them. The node listens only while it is a witness.
-//! The items from the ledger count, too, so the leases go on while no manager answers.
+//! Runs the witness in the agent: responds to renewals over UDP, stores votes, and reports them. The node listens only while it is a witness. Cached assignments count too, so leases are still renewed while no manager is reachable.
 
 use std::io;
 use std::net::IpAddr;
@@ -59,7 +58,7 @@ pub async fn run(context: &NodeContext, votes: Votes) {
     }
 }
 
-/// Without its stored votes, a witness must not answer.
+/// Loads the stored votes first, because a witness must not respond without them.
 async fn serve(context: &NodeContext, votes: &Votes) -> anyhow::Result<()> {
     let path = votes.0.clone();
     let stored: Epochs = blocking(move || read(&path)).await?;
@@ -78,7 +77,7 @@ async fn serve(context: &NodeContext, votes: &Votes) -> anyhow::Result<()> {
     }
 }
 
-/// Behind a NAT, the node's address is on no interface, and all interfaces have to listen.
+/// Binds the node's address. Behind NAT no interface has that address, so it binds the wildcard address instead.
 async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
     let any = wildcard(own);
     match UdpSocket::bind((own, PORT)).await {

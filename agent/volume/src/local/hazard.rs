@@ -1,8 +1,6 @@
-//! Finds the ways in which somebody else could lead a move to other files of the host. Every function here blocks.
+//! Detects paths through which someone could redirect a move to other files of the host. Every function here blocks.
 //!
-//! A move renames and removes files beside a labelled folder by their paths, as root. Whoever can write to a parent of that folder
-//! could replace a part of such a path by a symbolic link. The source could also send a symbolic link where a task mounts a part of
-//! the folder.
+//! A move renames and removes files next to a labelled directory by their paths, as root. Anyone who can write to a parent of that directory could replace a path component with a symbolic link. The source could also send a symbolic link where a task mounts a part of the directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +8,7 @@ use std::path::Path;
 
 use skep_common::{FileContext, FileError, if_found};
 
-/// The nearest parent of the folder that another user than root may change.
+/// The nearest parent of the directory that a user other than root may change.
 pub fn open_parent(folder: &Path) -> Result<Option<&Path>, FileError> {
     for parent in folder.ancestors().skip(1) {
         let found = if_found(fs::symlink_metadata(parent)).on_file("look at", parent)?;
@@ -22,7 +20,7 @@ pub fn open_parent(folder: &Path) -> Result<Option<&Path>, FileError> {
     Ok(None)
 }
 
-/// Whether a part of the relative `path` below `base` is a symbolic link. A name with a template stands for every name.
+/// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template matches every name.
 pub fn leads_through_link(base: &Path, path: &str) -> Result<bool, FileError> {
     if path.is_empty() {
         return Ok(false);

@@ -20,7 +20,7 @@ use crate::process::TRANSFER;
 const MEASURING: Duration = Duration::from_secs(4);
 const AT_ONCE: usize = 4;
 
-/// The response to `GET /skep/inventory/NAMES`. `names` are volumes and folders, separated by commas.
+/// The response to `GET /skep/inventory/NAMES`. `names` are volumes and directories, separated by commas.
 pub async fn page(store: &Store, names: &str) -> InventoryResponse {
     match take(store, names).await {
         Ok(inventory) => InventoryResponse::Inventory(inventory),
@@ -56,7 +56,7 @@ async fn take(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
 }
 
 fn add_disk(inventory: &mut Inventory, name: &str, folder: &Path) -> Result<(), VolumeError> {
-    // Without space, the folder is no folder, or lies behind a link. `held` names that failed precondition.
+    // This fails if the path is not a directory, or is behind a symlink. `held` reports that as a failed precondition.
     if let Ok(disk_space) = skep_storage::disk_space(nearest(folder)) {
         let disk = disk_of(folder)?;
         inventory.disks.insert(name.to_string(), disk);
@@ -67,7 +67,7 @@ fn add_disk(inventory: &mut Inventory, name: &str, folder: &Path) -> Result<(), 
     Ok(())
 }
 
-/// `None`: a folder that does not exist, and that nothing keeps a move from creating.
+/// Returns `None` for a directory that does not exist and that a move could create.
 async fn held(
     store: &Store,
     name: String,

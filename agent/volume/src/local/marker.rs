@@ -1,6 +1,6 @@
 //! Reads and writes the file beside a volume's data that says which volume and generation the data is. Every function here blocks.
 //!
-//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled folder has it in the parent folder.
+//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has it in its parent.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,14 +16,14 @@ use skep_model::VolumeMarker;
 use skep_orchestrator::root::digest;
 use skep_orchestrator::volume::bind_mounts::is_folder;
 
-/// The folder in Docker's data root that lists the labelled folders with a marker. It outlives the node's membership.
+/// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the node's membership.
 const FOLDER_INDEX: &str = "skep-folders";
 const MAX_BYTES: u64 = 16 << 10;
 
-/// Writers of one marker share a temporary file.
+/// Serializes writes, because writers of one marker share a temporary file.
 static WRITING: Mutex<()> = Mutex::new(());
 
-/// `live` is the folder that containers mount.
+/// The marker's path. `live` is the directory that containers mount.
 fn path(volume: &str, live: &Path) -> PathBuf {
     match live.file_name().filter(|_| is_folder(volume)) {
         Some(name) => live.with_file_name(format!(".{}.skep-volume", name.display())),

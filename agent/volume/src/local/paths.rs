@@ -1,7 +1,6 @@
 //! The files of one volume during a move, and the names under which data is retained. Every function here blocks.
 //!
-//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then puts the copy in place, so a task never
-//! sees a half copy. Data is never renamed onto other data: `rename(2)` replaces only an empty folder.
+//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then installs the copy, so a task never sees a partial copy. Data is never renamed onto other data: `rename(2)` replaces only an empty directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -17,11 +16,11 @@ use skep_orchestrator::volume::bind_mounts::is_folder;
 pub enum Retained {
     /// The source's data after a move.
     Moved,
-    /// The source's data after a fail-over. It may have writes that the copy lacked.
+    /// The source's data after a failover. It may contain writes that the standby lacked.
     Newer,
     /// Data that the target node already had under the volume's name, or that a restore has replaced.
     Replaced,
-    /// A copy that was in place on the target when the move failed.
+    /// A copy that was already installed on the target when the move failed.
     Unused,
 }
 
@@ -53,7 +52,7 @@ pub struct VolumePaths {
 }
 
 impl VolumePaths {
-    /// `number` is the volume's position in the move.
+    /// `number` is the volume's index in the move.
     pub fn new(live: PathBuf, move_id: &str, number: usize) -> VolumePaths {
         let work = live.with_file_name(format!(".skep-move-{move_id}-{number}"));
         VolumePaths { live, work }
@@ -73,13 +72,13 @@ impl VolumePaths {
         self.work.join("created")
     }
 
-    /// Whether the copy has been put in place.
+    /// Whether the received copy has been renamed to the live path.
     pub fn is_installed(&self) -> Result<bool, FileError> {
         Ok(exists(&self.complete())? && !exists(&self.incoming())?)
     }
 }
 
-/// Unlike `Path::exists`, this does not take an error for a missing file.
+/// Unlike `Path::exists`, this returns I/O errors instead of treating them as a missing file.
 pub fn exists(path: &Path) -> Result<bool, FileError> {
     Ok(if_found(fs::symlink_metadata(path))
         .on_file("look for", path)?
@@ -97,7 +96,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
     disk::rename(from, to).on_file(&format!("rename {} to", from.display()), to)
 }
 
-/// The folder itself, or its nearest parent that exists.
+/// The directory itself if it exists, otherwise its nearest existing ancestor.
 pub fn nearest(folder: &Path) -> &Path {
     let mut parents = folder.ancestors();
     parents
@@ -105,13 +104,13 @@ pub fn nearest(folder: &Path) -> &Path {
         .unwrap_or(folder)
 }
 
-/// The number of the file system that holds or would hold the folder.
+/// The device id of the file system that holds or would hold the directory.
 pub fn disk_of(folder: &Path) -> Result<u64, FileError> {
     let path = nearest(folder);
     Ok(fs::metadata(path).on_file("look at", path)?.dev())
 }
 
-/// Whether a rename from the folder into `parent` would have to cross the border of a mount, which is not possible.
+/// Whether a rename from the directory into `parent` would cross a mount boundary, which is not possible.
 pub fn is_on_other_mount(folder: &Path, parent: &Path) -> Result<bool, skep_storage::Error> {
     Ok(skep_storage::mount_of(nearest(folder))? != skep_storage::mount_of(nearest(parent))?)
 }
@@ -124,7 +123,7 @@ pub fn transfer_path(volume: &str, folder: &Path) -> Result<PathBuf, FileError> 
     }
 }
 
-/// Why a labelled folder must not be moved or replaced, as a text that follows its path. `own` are the folders of Docker and Skep.
+/// The reason why a labelled directory must not be moved or replaced, worded to follow its path. `own` lists the directories of Docker and Skep.
 pub fn failed_path_precondition(folder: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
     let known = nearest(folder);
     let real = if_found(fs::canonicalize(known)).on_file("resolve", known)?;

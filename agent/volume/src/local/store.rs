@@ -1,8 +1,6 @@
-//! Finds a volume's data on this node, and changes it for a move: puts a copy in place, retains old data, and undoes that. Data
-//! of a Docker volume is kept in another Docker volume, and data of a folder in a folder beside it.
+//! Finds a volume's data on this node, and changes it for a move: installs a copy, retains old data, and rolls that back. The data of a Docker volume is retained in another Docker volume, and that of a directory in a sibling directory.
 //!
-//! Each function may be cut short at any point by a crash, and is then repeated. The only data that is ever deleted is a copy that was
-//! never in place.
+//! A crash may interrupt any function at any point, so all are idempotent. The only data that is ever deleted is a copy that was never installed.
 
 use std::collections::HashMap;
 use std::fs;
@@ -33,7 +31,7 @@ pub struct Store {
     pub state_dir: PathBuf,
 }
 
-/// A Docker volume that exists, or any folder.
+/// An existing Docker volume, or any directory.
 pub struct Found {
     pub live: PathBuf,
     pub labels: HashMap<String, String>,
@@ -85,7 +83,7 @@ impl Store {
         }
     }
 
-    /// Why a move can neither read nor replace the volume. The text follows the volume's name.
+    /// The reason why a move can neither read nor replace the volume, worded to follow the volume's name.
     pub async fn failed_precondition(
         &self,
         volume: &str,
@@ -154,7 +152,7 @@ impl Store {
         }
     }
 
-    /// Finds a volume that a backup may read, and work beside. Unlike a move, a backup need not stop containers or rename the data.
+    /// Finds a volume that a backup may read and create files next to. Unlike a move, a backup need not stop containers or rename the data.
     pub async fn readable(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
         if is_folder(volume) {
             let docker = self.engine.info().await?.data_root;
@@ -165,7 +163,7 @@ impl Store {
         self.find(volume).await
     }
 
-    /// The folder of a volume that may be replaced. Creates a missing Docker volume with these labels.
+    /// Returns the directory of a volume that may be replaced. Creates a missing Docker volume with these labels.
     pub async fn found_or_new(
         &self,
         volume: &str,
@@ -188,7 +186,7 @@ impl Store {
         }
     }
 
-    /// The move's volumes that this node has.
+    /// The paths of those volumes of the move that exist on this node.
     pub async fn all_paths<'a>(
         &self,
         item: &'a MoveItem,
@@ -202,7 +200,7 @@ impl Store {
         Ok(all_paths)
     }
 
-    /// Makes the folder that receives a volume on the target, and returns it. `labels` are for a Docker volume that is new.
+    /// Creates and returns the directory that receives a volume on the target. `labels` apply if the Docker volume has to be created.
     pub async fn create_incoming(
         &self,
         item: &MoveItem,
@@ -244,7 +242,7 @@ impl Store {
         Ok(marked == item.volumes.len())
     }
 
-    /// Puts the received copies in place. All marks are written before the first rename, so [`Store::has_all`] is true from then on.
+    /// Installs the received copies. All completion markers are written before the first rename, so [`Store::has_all`] is true from then on.
     pub async fn install(&self, item: &MoveItem) -> Result<(), VolumeError> {
         let all_paths = self.all_paths(item).await?;
         if all_paths.len() < item.volumes.len() {
@@ -269,7 +267,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the target's work folders. After a failed move, first puts back what the target had before.
+    /// Removes the target's work directories. After a failed move, first restores the target's previous data.
     pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, VolumeError> {
         for (volume, paths) in self.all_paths(item).await? {
             if !in_place(|| exists(&paths.work))? {
@@ -304,7 +302,7 @@ impl Store {
         restore_folder(volume, &paths.live)
     }
 
-    /// Takes the source's data out of the reach of tasks.
+    /// Renames the source's data, so that tasks can no longer use it.
     pub async fn retain_data(&self, item: &MoveItem) -> Result<Vec<String>, VolumeError> {
         let reason = if item.replication_id.is_some() {
             Retained::Newer
@@ -322,8 +320,7 @@ impl Store {
         self.kept(item, &[reason]).await
     }
 
-    /// Renames the data in `live`, if there is any, into the volume or folder `name`. Removes the marker first, so that
-    /// whatever comes into `live` next is not taken for this data.
+    /// Renames the data in `live`, if there is any, into the volume or directory `name`. Removes the marker first, so that later contents of `live` are not mistaken for this data.
     pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
         in_place(|| marker::remove(volume, live))?;
         if !in_place(|| has_data(live))? {
@@ -337,7 +334,7 @@ impl Store {
         Ok(in_place(|| rename(live, Path::new(&folder)))?)
     }
 
-    /// The folder of this volume, if there is data in it.
+    /// Returns the volume's directory, unless it is missing or empty.
     pub async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, VolumeError> {
         match self.find(volume).await? {
             Some(found) if in_place(|| has_data(&found.live))? => Ok(Some(found.live)),
@@ -384,7 +381,7 @@ fn ensure_plain_mounts(item: &MoveItem, volume: &str, paths: &VolumePaths) -> Re
     Ok(())
 }
 
-/// Docker expects the folder of each of its volumes to exist. A labelled folder stays away, so that a task cannot start on it.
+/// Docker expects the directory of each of its volumes to exist. A labelled directory is not recreated, so that a task cannot start on it.
 fn restore_folder(volume: &str, live: &Path) -> Result<(), VolumeError> {
     if !is_folder(volume) {
         in_place(|| fs::create_dir_all(live)).on_file("create", live)?;

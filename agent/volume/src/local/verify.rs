@@ -55,10 +55,10 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
     Ok(blocking(write).await?)
 }
 
-/// Checks that the volume has its valid data, so that a backup, a copy or a move may read it. Returns its item.
+/// Checks that the volume holds the expected data, so that a backup, replication or move may read it. Returns its assignment.
 ///
 /// # Errors
-/// The volume is missing, has other data, or waits for a person's choice. The text is for users.
+/// The volume is missing, holds other data, or waits for an operator's decision. The message is shown to users.
 pub async fn verify(store: &Store, context: &NodeContext, name: &str) -> Result<VolumeItem, VolumeError> {
     let item = context.desired.borrow().items.volumes.get(name).cloned();
     let item = item.ok_or_else(|| {
@@ -76,10 +76,10 @@ pub async fn verify(store: &Store, context: &NodeContext, name: &str) -> Result<
     Ok(item)
 }
 
-/// Notes that the volume's data is at least as new as the backup with this number.
+/// Records in the marker that the volume's data is at least as new as backup `number`.
 ///
 /// # Errors
-/// The data is no longer the one that `item` describes.
+/// The data on disk no longer matches `item`.
 pub async fn note_backup(store: &Store, item: &VolumeItem, number: u64) -> Result<VolumeMarker, VolumeError> {
     let name = &item.expected.name;
     let disk = inspect(store, name).await??;

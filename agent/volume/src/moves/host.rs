@@ -1,4 +1,4 @@
-//! Connects the steps of `source.rs` and `target.rs` to the real node: Docker, the disk, the network and the copy.
+//! Connects the steps of `source.rs` and `target.rs` to the real node: Docker, the disk, the network and the transfer.
 
 use std::path::Path;
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl Source for Host {
                 &mut figures.is_relayed,
             )
             .await?;
-            // The target has made its work folder by now. If this node sees that folder, a rename here would take the target's data.
+            // The target has created its work directory by now. If this node sees that directory, a rename here would take the target's data.
             let paths = VolumePaths::new(found.live, &item.id, number);
             if in_place(|| exists(&paths.work))? {
                 return Err(VolumeError::permanent(format!(
@@ -118,7 +118,7 @@ impl Source for Host {
     async fn catch_up(&self, senders: &mut Vec<Sender>) -> Result<(), VolumeError> {
         let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
         ensure_complete(&try_join_all(passes).await?)?;
-        // A small volume has changed while a large one was copied.
+        // A small volume may have changed while a large one was copied.
         if senders.len() > 1 {
             let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
             try_join_all(passes).await?;

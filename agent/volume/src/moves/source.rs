@@ -11,16 +11,16 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 
-/// How many connections may break in one move. Without a limit, a bad network could keep the tasks stopped for ever.
+/// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks stopped forever.
 pub const MAX_BREAKS: usize = 10;
-/// The pause between passes while the leader does not stop the tasks yet, for example because a job runs.
+/// The interval between passes until the leader stops the tasks. It may wait, for example, for a running job.
 pub const NEXT_PASS: Duration = Duration::from_secs(10);
 /// How long the target may take to confirm the last pass to the managers. A target that restarted just then needs another last pass.
 pub const CONFIRMATION: Duration = Duration::from_secs(10);
-/// Each report of progress is an entry in the Raft log.
+/// Each progress report is an entry in the Raft log.
 const PROGRESS: Duration = Duration::from_secs(1);
 
-/// The outside world of the source.
+/// The I/O operations of the source node.
 #[async_trait]
 pub trait Source: Sync {
     /// The open connections for all volumes of the move.
@@ -33,9 +33,9 @@ pub trait Source: Sync {
     async fn broken(&self, session: &mut Self::Session) -> VolumeError;
     /// Makes the last pass. Fails if a container still uses a volume.
     async fn finish(&self, session: Self::Session) -> Result<(), VolumeError>;
-    /// Returns the names under which the data is kept. May be repeated.
+    /// Returns the names under which the data is retained. Idempotent.
     async fn retain_data(&self) -> Result<Vec<String>, VolumeError>;
-    /// Writes the figures of the current session into `status`.
+    /// Writes the counters of the current session into `status`.
     fn progress(&self, status: &mut MoveStatus);
 }
 
@@ -96,7 +96,7 @@ async fn send(
     )))
 }
 
-/// `None`: the target has everything already.
+/// Returns `None` if the target already has all data.
 async fn connect<S: Source>(
     host: &S,
     item: &watch::Receiver<MoveItem>,

@@ -1,5 +1,4 @@
-//! The target's steps in a move: get ready, receive each volume beside its place, put all of them in place, and clean up. Decides when
-//! the copy counts as complete.
+//! The target's steps in a move: prepare, receive each volume next to its final path, install all of them, and clean up. Decides when the copy counts as complete.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -12,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 
-/// The outside world of the target.
+/// The I/O operations of the target node.
 #[async_trait]
 pub trait Target: Sync {
     /// A connection from the source for one volume.
@@ -22,15 +21,15 @@ pub trait Target: Sync {
     async fn prepare(&self) -> Result<(), VolumeError>;
     /// Whether an earlier run of the agent has received everything.
     async fn has_all(&self) -> Result<bool, VolumeError>;
-    /// Returns the TCP port, and the connections with the numbers of their volumes. Listening ends when the receiver is dropped.
+    /// Returns the TCP port, and the connections with their volume indexes. Listening ends when the receiver is dropped.
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
     /// Succeeds only after the source's last pass, with the data on disk.
     async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
-    /// For a fail-over: takes the data from this node's copy instead. May be repeated.
+    /// For a failover: takes the data from this node's standby instead. Idempotent.
     async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
-    /// Records that everything was received, and puts the copies in place. May be repeated.
+    /// Records that everything was received, and installs the copies. Idempotent.
     async fn install(&self) -> Result<(), VolumeError>;
-    /// After a failed move, puts back what was there before. Returns the names of retained data. May be repeated.
+    /// After a failed move, restores the previous data. Returns the names of retained data. Idempotent.
     async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError>;
 }
 
@@ -60,7 +59,7 @@ async fn take(
             receive_all(host, connections, volumes.len()).await?;
         }
     }
-    // The source may hear of this phase sooner than the target does.
+    // The source may learn of this phase before the target does.
     until(item, |item| item.phase() == MovePhase::Sending).await;
     with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);

@@ -18,7 +18,7 @@ use crate::error::{RETRY_TIMEOUT, VolumeError};
 
 const MOMENT: Duration = Duration::from_millis(10);
 
-/// The test sends how a session ends.
+/// The test sends the result of the session through this channel.
 type Connection = oneshot::Receiver<Result<(), VolumeError>>;
 
 /// Logs each step. A step succeeds unless the test has queued an error for it.

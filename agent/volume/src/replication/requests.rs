@@ -1,4 +1,4 @@
-//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the copy for `skep volume restore --at`.
+//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the standby for `skep volume restore --at`.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -10,12 +10,12 @@ use skep_orchestrator::volume::local;
 use skep_orchestrator::volume::replication::policy::{self, trouble};
 use skep_orchestrator::volume::replication::{failover, labels};
 
-/// Each comment names the response.
+/// A replication request. The variants' comments name their responses.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     /// [`Overview`].
     List,
-    /// In nanoseconds; 0 for no copies.
+    /// Sets the interval in nanoseconds; 0 turns replication off.
     SetInterval(Nanos),
     /// Sets the swarm's label `skep.volume.replication-nodes`.
     SetNodes(String),
@@ -26,7 +26,7 @@ pub enum Request {
     },
     /// The ids of the moves.
     StartFailover(Vec<Proposed>),
-    /// [`Nearest`], if the copy has a recovery point up to `at` and no backup can be nearer.
+    /// [`Nearest`], if the standby has a recovery point at or before `at`, and no backup can be closer.
     Nearest {
         node_id: String,
         volume: String,
@@ -36,9 +36,9 @@ pub enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub struct Overview {
-    /// The swarm's time between two copies, in seconds; 0 if copies are off.
+    /// The swarm's replication interval in seconds; 0 if replication is off.
     pub every_s: i64,
-    /// The names of the nodes that may store copies of services without the label `skep.volume.replication-nodes`.
+    /// The names of the nodes that may be standbys for services without the label `skep.volume.replication-nodes`.
     pub nodes: Vec<String>,
     pub copies: Vec<ReplicationRow>,
 }
@@ -47,16 +47,16 @@ pub struct Overview {
 pub struct ReplicationRow {
     pub volumes: Vec<String>,
     pub from: String,
-    /// `None`: there is no copy.
+    /// The standby node; `None` if there is none.
     pub to: Option<String>,
     pub every_s: i64,
     pub real_interval_s: i64,
     /// The standby node's last report. The times are in nanoseconds since 1970.
     pub held: ReplicationStatus,
     pub is_relayed: bool,
-    /// The wait before an automatic fail-over, in seconds, once its lease works.
+    /// The delay before an automatic failover, in seconds. `None` until the lease is armed.
     pub failover_s: Option<i64>,
-    /// Why there is no copy, or why it does not advance.
+    /// Why there is no standby, or why it does not advance.
     pub trouble: Option<String>,
 }
 
@@ -66,13 +66,13 @@ pub struct Proposed {
     pub from: String,
     pub volumes: Vec<String>,
     pub services: Vec<String>,
-    /// The standby node's name and the copy's recovery point, or why no copy can take over.
+    /// The standby node's name and its recovery point, or why no standby can take over.
     pub standby: Result<(String, Timestamp), String>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Nearest {
-    /// The standby node takes its last recovery point up to this one. It may have recovery points that the managers have not heard of.
+    /// The standby node uses its last recovery point at or before this one. It may have recovery points that the managers do not know yet.
     pub recovery_point: RecoveryPoint,
     /// The last of these recovery points that the managers know.
     pub known_at: Timestamp,
@@ -80,10 +80,10 @@ pub struct Nearest {
     pub volumes: Vec<String>,
 }
 
-/// Returns the response, and the change that must be committed before the response counts.
+/// Returns the response, and the change that must be committed before the response is valid.
 ///
 /// # Errors
-/// The text is for users.
+/// When the request is invalid. The message is meant for users.
 pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<(Value, Option<Change>)> {
     Ok(match request {
         Request::List => (json!(list(state)), None),
@@ -223,7 +223,7 @@ fn propose(
         }
         _ => {}
     }
-    // A task that has ended stays so, for example with the restart policy `none`.
+    // A task that has ended may not be restarted, for example with the restart policy `none`.
     let will_start = |name: &str| {
         state
             .tasks

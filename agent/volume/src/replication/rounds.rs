@@ -1,5 +1,4 @@
-//! Connects the source of a copy to the real node: finds the data, dials the standby node, and freezes the containers for each recovery point. Also
-//! fetches an earlier recovery point back for a restore.
+//! The I/O of a replication's source: finds the data, dials the standby node, and freezes the containers for each recovery point. Also fetches an earlier recovery point for a restore.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,11 +35,11 @@ pub struct Rounds {
 
 pub struct Session {
     replicator: Replicator,
-    /// The folders as containers mount them.
+    /// The directories that containers mount.
     live: Vec<PathBuf>,
     /// The identities of the data that the replicator has opened.
     markers: Vec<VolumeMarker>,
-    /// The freeze for the standby node's newest recovery point.
+    /// The duration of the freeze for the standby node's newest recovery point.
     pause_ms: u32,
 }
 
@@ -55,7 +54,7 @@ impl Rounds {
         }
     }
 
-    /// Fails if a volume has vanished or was replaced, so that other data never displaces the copy.
+    /// Fails if a volume has vanished or was replaced, so that other data never overwrites the standby.
     async fn ensure_same_data(&self, session: &Session) -> Result<(), VolumeError> {
         for marker in &session.markers {
             let now = verify(&self.store, &self.context, &marker.name).await?.expected;
@@ -66,7 +65,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// Freezes the containers for the last changes. The inner error says why these changes make no recovery point.
+    /// Freezes the containers and captures the last changes. The inner error says why no recovery point was created.
     async fn capture(&self, session: &mut Session) -> Result<Result<Commit, String>, VolumeError> {
         let limit = Duration::from_nanos(self.item.borrow().max_pause.unsigned_abs());
         let writers = self.store.engine.writers(session.live.clone()).await?;
@@ -138,7 +137,7 @@ impl Source for Rounds {
         }
         let (port, mut is_relayed) = (item.port.unwrap_or(0), false);
         let mut line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
-        // A copy keeps its connection for months. The direct way may have failed only because the standby node was still starting.
+        // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
             line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         }
@@ -184,7 +183,7 @@ fn handshake(store: &Store, item: &ReplicationItem, volume: &str) -> Handshake {
     }
 }
 
-/// Fills the volumes' empty folders with a recovery point of a copy of this node's volumes.
+/// Restores a recovery point of this node's volumes from their standby into empty directories.
 pub async fn fetch(
     store: &Store,
     context: &NodeContext,

@@ -1,7 +1,6 @@
-//! Decides when the source of a copy makes a round, and when it connects again. It never gives up.
+//! Decides when the source of a replication runs a round, and when it reconnects. It never gives up.
 //!
-//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task in vain. So both are repeated
-//! ever more slowly.
+//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task for nothing. So both are retried with a growing backoff.
 
 use std::time::Duration;
 
@@ -13,10 +12,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::{VolumeError, until};
 
-/// The first and the longest pause before a new connection, after a transient error and after one that needs a repair.
+/// The initial and the maximum delay before reconnecting, after a transient and after a permanent error.
 const TRANSIENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 const PERMANENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
-/// Rounds that are skipped again and again end up this many intervals apart.
+/// The maximum backoff after repeatedly skipped rounds, in replication intervals.
 const MAX_INTERVALS: u32 = 10;
 
 pub enum Round {
@@ -25,7 +24,7 @@ pub enum Round {
     Skipped(String),
 }
 
-/// The outside world of the source.
+/// The I/O operations of the source node.
 #[async_trait]
 pub trait Source: Sync {
     type Session: Send;
@@ -101,7 +100,7 @@ async fn session(
                 ..ReplicationStatus::default()
             },
         );
-        // The node keeps a fifth of its time for other work, however long a round takes.
+        // At least a fifth of the time is left for other work, however long a round takes.
         let earliest = Instant::now() + began.elapsed() / 4;
         loop {
             let every = item.borrow().every;
@@ -114,7 +113,7 @@ async fn session(
     }
 }
 
-/// The time from the start of a round to the start of the next. A single skipped round is repeated soon, because it may have been bad luck.
+/// The time from the start of a round to the start of the next. A single skipped round is retried soon, because the cause may be transient.
 fn pause(every: Duration, skipped: u32) -> Duration {
     match skipped {
         0 => every,
@@ -132,10 +131,10 @@ mod tests {
 
     use super::*;
 
-    /// A second, and what happens to the item then.
+    /// A time in seconds, and the change that is applied to the item at that time.
     type Change = (u64, fn(&mut ReplicationItem));
 
-    /// Each round takes its seconds from the script, and then ends as the script says.
+    /// Each round takes its duration and its result from the script.
     struct Scripted {
         start: Instant,
         script: Mutex<VecDeque<(u64, Result<Round, VolumeError>)>>,

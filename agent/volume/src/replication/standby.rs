@@ -1,4 +1,4 @@
-//! The standby node's role in a replication: serves the source's connections, one at a time, and tells the managers what it has.
+//! The standby node's role in a replication: serves the source's connections, one at a time, and reports its state to the managers.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::error::{RETRY_TIMEOUT, VolumeError, until};
 use crate::process::TRANSFER;
 use crate::transport::listener::{Arrival, Listener};
 
-/// Each report of a first copy's progress is an entry in the Raft log.
+/// Each progress report of an initial sync is an entry in the Raft log.
 const PROGRESS: Duration = Duration::from_secs(2);
 
 pub async fn run(
@@ -50,7 +50,7 @@ pub async fn run(
     );
 }
 
-/// Serves the newest connection, unless the copy is paused.
+/// Serves the newest connection, unless the replication is paused.
 async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
     mut connections: mpsc::Receiver<C>,
     item: &watch::Receiver<ReplicationItem>,
@@ -60,7 +60,7 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
     let mut session: Option<Pin<Box<F>>> = None;
     loop {
         tokio::select! {
-            // The source has given up an earlier connection that still looks open here.
+            // A new connection means that the source has abandoned the previous one, even if it still looks open here.
             Some(connection) = connections.recv() => {
                 let is_paused = item.borrow().is_paused;
                 session = (!is_paused).then(|| Box::pin(serve(connection)));
@@ -88,7 +88,7 @@ async fn serve(
     let (location, options) = standby_store.prepare(&handshake, before, generation).await?;
     let line = connection.welcome().await?;
     match handshake.wanted_at {
-        // The source gets the error, and the copy is not at fault.
+        // The error is transient here: the source receives it, and the standby itself is fine.
         Some(at) => TRANSFER
             .send_back(line, location, number, at, options)
             .await
@@ -108,7 +108,7 @@ async fn serve(
     }
 }
 
-/// An error stays in the status until the copy advances again.
+/// Publishes the standby's status. An error stays in it until the standby advances again.
 async fn publish_status(
     mut held: watch::Receiver<Held>,
     port: u16,

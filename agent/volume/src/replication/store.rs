@@ -1,5 +1,4 @@
-//! The copies on this node's disk. Each is in `skep-copies/SWARM/ID` in Docker's data folder, because that disk has the space for volumes,
-//! and a fail-over can link files there instead of copying them. A copy is no Docker volume, so `docker volume prune` leaves it alone.
+//! The standbys on this node's disk. Each is in `skep-copies/SWARM/ID` in Docker's data root, because that disk has the space for volumes, and a failover can link files there instead of copying them. A standby is not a Docker volume, so `docker volume prune` ignores it.
 //!
 //! | path | what it holds |
 //! |---|---|
@@ -26,7 +25,7 @@ use crate::local::store::Store;
 use crate::process::TRANSFER;
 use crate::transport::link::Handshake;
 
-/// A copy that the managers have dropped while the agent was down stays for this long after its last change.
+/// A standby that the managers dropped while the agent was down is kept for this long after its last change.
 const UNKNOWN: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone)]
@@ -49,13 +48,13 @@ impl StandbyStore {
     pub async fn held(&self, id: &str) -> Result<Held, VolumeError> {
         let location = self.root().await?.join(id).join("copy");
         match in_place(|| held(&location)) {
-            // The next session starts the copy afresh.
+            // The next session starts the replication from scratch.
             Err(skep_storage::Error::Damaged(_)) => Ok(Held::default()),
             other => Ok(other?),
         }
     }
 
-    /// Makes the folder for the source's session. Returns that folder, and the limits for it.
+    /// Creates the directory for the source's session. Returns that directory and its limits.
     pub async fn prepare(
         &self,
         handshake: &Handshake,
@@ -71,7 +70,7 @@ impl StandbyStore {
                 write_generation(&folder, generation)?;
                 disk::replace(&note, &handshake.encode_to_vec()).on_file("write", &note)?;
             }
-            // A copy stops before the disk counts as nearly full, because the node's own tasks need the space more.
+            // Replication stops before the disk counts as nearly full, because the node's own tasks have priority.
             let (defaults, disk_space) = (Options::default(), skep_storage::disk_space(&location)?);
             let keep_free = DISK_BYTES
                 .min(disk_space.total / DISK_PART)
@@ -96,13 +95,13 @@ impl StandbyStore {
         })
     }
 
-    /// Frees the space of a first copy that cannot become complete.
+    /// Frees the space of an initial sync that cannot complete.
     pub async fn discard(&self, id: &str) -> Result<(), VolumeError> {
         let folder = self.root().await?.join(id);
         Ok(blocking(move || disk::remove_folder(&folder).on_file("remove", &folder)).await?)
     }
 
-    /// For a fail-over: puts the newest recovery point of a copy where a move receives its volumes. May be repeated.
+    /// For a failover: puts a standby's newest recovery point where a move receives its volumes. Idempotent.
     pub async fn unpack(&self, id: &str, item: &MoveItem) -> Result<(), VolumeError> {
         let (folder, mut folders) = (self.root().await?.join(id), Vec::new());
         let handshake = in_place(|| stored_handshake(&folder))?;
@@ -128,7 +127,7 @@ impl StandbyStore {
             .await?)
     }
 
-    /// Removes the copies that the managers have `dropped`, and old ones that the managers of this `generation` once knew.
+    /// Removes the standbys that the managers have `dropped`, and old unassigned ones of this `generation`.
     pub async fn sweep(
         &self,
         is_wanted: impl Fn(&str) -> bool,
@@ -154,7 +153,7 @@ impl StandbyStore {
     }
 }
 
-/// Reads the source's handshake, which names the volumes of the copy in this folder. This function blocks.
+/// Reads the source's handshake, which names the volumes of the standby in this directory. This function blocks.
 pub fn stored_handshake(folder: &Path) -> Result<Handshake, VolumeError> {
     let note = folder.join("handshake");
     let bytes = disk::read(&note).on_file("read", &note)?;
@@ -167,8 +166,7 @@ fn write_generation(folder: &Path, generation: u64) -> Result<(), FileError> {
     disk::replace(&path, generation.to_string().as_bytes()).on_file("write", &path)
 }
 
-/// Whether a copy that the managers do not name may be removed. Managers that were restored from a backup have another generation.
-/// They may have forgotten the last copy of a dead node, so such a copy stays.
+/// Whether an unassigned standby may be removed. Managers that were restored from a backup have another generation. They may have forgotten the last standby of a dead node, so such a standby is kept.
 fn is_abandoned(folder: &Path, generation: u64) -> bool {
     // Each round replaces a file in `copy/`.
     match if_found(fs::metadata(folder.join("copy")).and_then(|found| found.modified())) {

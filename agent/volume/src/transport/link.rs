@@ -1,6 +1,4 @@
-//! Makes the connections of moves and copies of volumes. The source connects straight to the target's TCP port (`listener.rs`). If that
-//! fails, for example because of a firewall, a manager relays the connection. Both ways use the same mutual TLS between the two nodes
-//! (`control/src/rpc/peer.rs`).
+//! Opens the connections for volume moves and replication. The source connects directly to the target's TCP port (`listener.rs`). If that fails, for example because of a firewall, a manager relays the connection. Both paths use the same mutual TLS between the two nodes (`control/src/rpc/peer.rs`).
 
 use std::collections::HashMap;
 use std::io;
@@ -21,18 +19,17 @@ use crate::error::VolumeError;
 /// How long the source waits for a direct TCP connection before it asks a manager.
 const DIRECT: Duration = Duration::from_secs(2);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The target creates the volume before it answers.
+/// The target creates the volume before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// In bytes.
 const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
 
-/// The source's first message on a connection. The target answers with one byte, and then `skep-volume` takes over.
+/// The source's first message on a connection. The target responds with one byte, and then `skep-volume` takes over.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handshake {
-    /// The id of the move or the copy.
+    /// The id of the move or the replication.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// A move has one connection for each volume. A copy has one for all, and names the first.
+    /// A move has one connection for each volume. A replication has one for all, and names the first.
     #[prost(string, tag = "2")]
     pub volume: String,
     /// The labels of the Docker volume.
@@ -41,13 +38,13 @@ pub struct Handshake {
     /// The host's user id for root in a container (`userns-remap`).
     #[prost(uint32, tag = "4")]
     pub root_uid: u32,
-    /// For a copy: all of its volumes.
+    /// For replication: all of its volumes.
     #[prost(message, repeated, tag = "5")]
     pub volumes: Vec<Described>,
-    /// For a copy: the source wants the volume back as it was at this recovery point.
+    /// For replication: the source requests the volume back as it was at this recovery point.
     #[prost(int64, optional, tag = "6")]
     pub wanted_at: Option<i64>,
-    /// For a copy: the disk space of all its volumes.
+    /// For replication: the disk space of all its volumes.
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
 }
@@ -62,7 +59,7 @@ pub struct Described {
     pub marker: skep_model::VolumeMarker,
 }
 
-/// Connects to the target. `is_relayed` says whether to skip the direct way, and is set if the connection goes through a manager.
+/// Connects to the target. If `is_relayed` is set, skips the direct attempt. Sets it if the connection goes through a manager.
 pub async fn dial(
     context: &NodeContext,
     peer: &MovePeer,

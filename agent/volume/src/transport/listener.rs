@@ -1,5 +1,4 @@
-//! Accepts the connections of all moves and copies of volumes that come to this node, straight or through a manager. The node listens
-//! only while it waits for one of them. `link.rs` has the other side.
+//! Accepts the incoming connections of all volume moves and replications, either direct or relayed by a manager. The node listens only while it expects such a connection. `link.rs` has the client side.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,14 +20,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::link::{Connection, HANDSHAKE_TIMEOUT};
 use crate::context::NodeContext;
 
-/// The node's TCP port. If another program has it, the kernel chooses another.
+/// The preferred TCP port. If it is in use, the kernel chooses another.
 const PORT: u16 = 7947;
-/// The most direct connections that may be in their handshake. Strangers who use them up only force the way through a manager.
+/// The maximum number of concurrent handshakes on direct connections. If unauthenticated peers exhaust it, sources fall back to a relay through a manager.
 const MAX_HANDSHAKES: usize = 64;
 
-/// The number of the handshake's volume in its move or copy, and the connection.
+/// The index of the handshake's volume in its move or replication, and the connection.
 pub type Arrival = (usize, Connection);
-/// Who waits for connections, by the id of the move or copy.
+/// The channels that wait for connections, by move or replication id.
 type Waiting = Arc<Mutex<BTreeMap<String, mpsc::Sender<Arrival>>>>;
 
 #[derive(Clone)]
@@ -53,7 +52,7 @@ impl Listener {
         }
     }
 
-    /// Accepts the source's connections for a move or a copy, until the receiver is dropped. The port is 0 if the node cannot listen.
+    /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port is 0 if the node cannot listen.
     pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<Arrival>) {
         let (arrivals, connections) = mpsc::channel(1);
         self.waiting.lock().insert(id, arrivals.clone());
@@ -90,7 +89,7 @@ impl Listener {
     }
 }
 
-/// Listens on the node's address in the swarm. Behind a NAT, that address is on no interface, and all interfaces have to listen.
+/// Binds to the node's swarm address. Behind NAT no interface has that address, so this falls back to the wildcard address.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let own: IpAddr = address.parse().map_err(io::Error::other)?;
     let any = wildcard(own);

@@ -6,28 +6,27 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::key::{Bytes, PrivateKey};
 
-/// Seconds after which a silent peer is sent something: it keeps ways through firewalls open, and a node that knows a new key
-/// shows it by the handshake.
+/// The keepalive interval for idle peers, in seconds. Keepalives hold firewall state open. They also trigger the handshake that shows that a peer has learned a new key.
 pub const KEEPALIVE_S: u16 = 25;
 
-/// A device: whoever has the private key and listens on the port, and whom it knows.
+/// The configuration of a WireGuard device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Device {
     pub private_key: Option<PrivateKey>,
     pub port: u16,
-    /// By public key.
+    /// The peers, by public key.
     pub peers: BTreeMap<Bytes, Peer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     pub endpoint: SocketAddr,
-    /// The one address that packets from it and to it have inside the tunnel.
+    /// The peer's only address inside the tunnel.
     pub address: Ipv4Addr,
 }
 
 impl Peer {
-    /// What a peer is taken for as far as it is not as this program makes them: it differs from whatever is wanted.
+    /// A placeholder for a peer whose settings are missing or unexpected. It differs from every desired peer.
     pub(crate) fn nobody() -> Self {
         Self {
             endpoint: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
@@ -36,15 +35,15 @@ impl Peer {
     }
 }
 
-/// A device as it is.
+/// The actual state of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     pub device: Device,
-    /// By public key: Unix time in seconds of the last handshake.
+    /// The time of each peer's last handshake in Unix seconds, by public key.
     pub handshakes: BTreeMap<Bytes, u64>,
 }
 
-/// What has to be told to a device. Peers that stay as they are are not named: they would lose their session.
+/// The changes to apply to a device. Unchanged peers are left out, because they would lose their session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
     pub private_key: Option<PrivateKey>,
@@ -54,7 +53,7 @@ pub struct Change {
 }
 
 impl Device {
-    /// What makes `self` of `from`; `None`: nothing.
+    /// Returns the changes that turn `from` into `self`, or `None` if the two are equal.
     pub fn change(&self, from: &Device) -> Option<Change> {
         let is_other = self.private_key != from.private_key;
         let is_new = |(key, peer): &(&Bytes, &Peer)| from.peers.get(*key) != Some(*peer);

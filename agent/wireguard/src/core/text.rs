@@ -1,4 +1,4 @@
-//! Encodes changes and parses answers in the text protocol that configures user-space WireGuard devices.
+//! Encodes changes and parses responses in the text protocol (UAPI) that configures user-space WireGuard devices.
 //!
 //! See <https://www.wireguard.com/xplatform/#configuration-protocol>.
 
@@ -7,10 +7,10 @@ use std::fmt::Display;
 use super::device::{Change, KEEPALIVE_S, Peer, Seen};
 use crate::key::{Bytes, PrivateKey};
 
-/// The question for everything.
+/// The request for a device's complete state.
 pub const GET: &str = "get=1\n\n";
 
-/// The order to change something.
+/// Encodes the request that applies `change`.
 pub fn set(change: &Change) -> String {
     let mut text = "set=1\n".to_string();
     let mut line = |key: &str, value: &dyn Display| text.push_str(&format!("{key}={value}\n"));
@@ -35,14 +35,14 @@ pub fn set(change: &Change) -> String {
     text
 }
 
-/// The number that an answer ends with: 0, or an errno. `None`: this is no answer.
+/// Returns the errno at the end of a response (0 for success), or `None` if the response has none.
 pub fn outcome(answer: &str) -> Option<i32> {
     answer
         .lines()
         .find_map(|line| line.strip_prefix("errno=")?.parse().ok())
 }
 
-/// Reads the answer to [`GET`].
+/// Parses the response to [`GET`].
 pub fn read(answer: &str) -> Seen {
     let mut seen = Seen::default();
     let mut peer: Option<(Bytes, Peer)> = None;

@@ -1,5 +1,4 @@
-//! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can also end the device's
-//! process. See `kernel.rs` for kernel devices.
+//! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can also kill the device's process. See `kernel.rs` for kernel devices.
 
 use std::io;
 use std::path::Path;
@@ -15,21 +14,21 @@ use tokio::time::timeout;
 use crate::core::device::{Change, Seen};
 use crate::core::text;
 
-/// A device that does not answer for so long is none.
+/// A device that does not respond within this time is treated as dead.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// What the device is.
+/// Returns the device's current state.
 ///
 /// # Errors
-/// When nobody listens, or it does not answer.
+/// Fails if no process listens on the socket, or if the device does not respond.
 pub async fn get(socket: &Path) -> io::Result<Seen> {
     Ok(text::read(&ask(socket, text::GET).await?))
 }
 
-/// Changes it.
+/// Applies a change to the device.
 ///
 /// # Errors
-/// The same, and what the device refuses.
+/// Fails like [`get`], or if the device rejects the change.
 pub async fn set(socket: &Path, change: &Change) -> io::Result<()> {
     ask(socket, &text::set(change)).await.map(drop)
 }
@@ -37,7 +36,7 @@ pub async fn set(socket: &Path, change: &Change) -> io::Result<()> {
 /// Kills the process that listens on the socket, if there is one.
 ///
 /// # Errors
-/// When there is one and it cannot be asked who it is, or be killed.
+/// Fails if the process exists, but cannot be identified or killed.
 pub async fn end(socket: &Path) -> io::Result<()> {
     let stream = match UnixStream::connect(socket).await {
         Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::ConnectionRefused].contains(&error.kind()) => {

@@ -12,13 +12,13 @@ use wireguard_control::{Backend, DeviceUpdate, InterfaceName, Key, PeerConfigBui
 use crate::core::device::{Change, Device, KEEPALIVE_S, Peer, Seen};
 use crate::key::PrivateKey;
 
-/// Made and removed again: the only question that also loads the kernel's module.
+/// The name of a temporary device that tests for WireGuard support. Creating a device is the only test that also loads the kernel module.
 const TRIAL: &str = "skep-wg-try";
 
 /// Whether the kernel has WireGuard.
 ///
 /// # Errors
-/// When it cannot be found out.
+/// Fails if the test device cannot be created or removed for any other reason.
 pub fn is_there() -> io::Result<bool> {
     let name = named(TRIAL)?;
     match DeviceUpdate::new().apply(&name, Backend::Kernel) {
@@ -30,10 +30,10 @@ pub fn is_there() -> io::Result<bool> {
     Ok(true)
 }
 
-/// What the device is.
+/// Returns the device's current state.
 ///
 /// # Errors
-/// When there is none of the name (`ENODEV`), or the kernel does not answer.
+/// Fails if the device does not exist (`ENODEV`), or if the kernel does not respond.
 pub fn get(name: &str) -> io::Result<Seen> {
     let device = wireguard_control::Device::get(&named(name)?, Backend::Kernel)?;
     let handshake = |peer: &PeerInfo| {
@@ -50,11 +50,10 @@ pub fn get(name: &str) -> io::Result<Seen> {
     })
 }
 
-/// Changes it. wireguard-control makes a device that is gone by then, which would send its packets from this namespace:
-/// such a one is removed again.
+/// Applies a change to the device. If the device vanishes meanwhile, wireguard-control recreates it. The new device would send its packets from this namespace, so it is removed again.
 ///
 /// # Errors
-/// The same, and what the kernel refuses.
+/// Fails like [`get`], or if the kernel rejects the change.
 pub fn set(name: &str, change: &Change) -> io::Result<()> {
     let index = if_nametoindex(name)?;
     let device = named(name)?;

@@ -1,8 +1,7 @@
 //! `skep tunnel`: runs a WireGuard device in a separate user-space process if the kernel lacks WireGuard. This file chooses the
 //! process's user and socket buffer sizes. `control.rs` sets the keys and peers.
 //!
-//! The process gets a TUN device as its standard input, and answers only on its socket. The process outlives its parent, and exits
-//! when the TUN device is removed.
+//! The process gets a TUN device as its standard input, and is controlled only through its socket. The process outlives its parent, and exits when the TUN device is removed.
 
 use std::io;
 use std::net::IpAddr;
@@ -21,18 +20,18 @@ use skep_common::{chain, or_empty};
 
 use super::tun::Tun;
 
-/// Bytes that may wait in the kernel, either way.
+/// The size of the socket's send buffer and of its receive buffer, in bytes.
 const SOCKET_BUFFER: usize = 4 << 20;
-/// `nobody` on every distribution: what is left to a process that only needs what it has open.
+/// The UID and GID of `nobody` on every distribution. The process needs no privileges once its files are open.
 const NOBODY: u32 = 65_534;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    #[error("standard input is no TUN device: {0}")]
+    #[error("standard input is not a TUN device: {0}")]
     Tun(#[source] io::Error),
     #[error("listen on {path}: {source}")]
     Listen { path: PathBuf, source: io::Error },
-    #[error("give up the rights of root: {0}")]
+    #[error("drop root privileges: {0}")]
     Rights(#[source] nix::Error),
     #[error("start WireGuard: {0}")]
     Device(#[source] device::Error),
@@ -40,11 +39,10 @@ pub enum ProcessError {
     Gone,
 }
 
-/// Runs until the TUN device is gone. `address`: of this node, for the packets between nodes; `socket`: where the device is told its
-/// keys and peers.
+/// Runs until the TUN device is removed. `address` is this node's address for traffic between nodes. `socket` is the control socket, through which the device gets its keys and peers.
 ///
 /// # Errors
-/// [`ProcessError`]; it never returns otherwise.
+/// This function only ever returns with a [`ProcessError`].
 pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
     let device = io::stdin().as_fd().try_clone_to_owned();
     let tun = device.and_then(Tun::new).map_err(ProcessError::Tun)?;
@@ -74,7 +72,7 @@ pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
     or_empty(std::fs::remove_file(socket))?;
-    // Root's alone, from the first moment.
+    // The umask restricts the socket to root from the moment it is created.
     umask(Mode::from_bits_truncate(0o177));
     UnixListener::bind(socket)
 }
@@ -83,7 +81,9 @@ fn serve(listener: &UnixListener, client: &UapiClient) {
     for stream in listener.incoming() {
         match stream {
             Ok(stream) => client.clone().wrap_read_write(stream),
-            Err(error) => tracing::warn!(error = %chain(&error), "a question to the tunnel"),
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "cannot accept a connection on the tunnel's control socket")
+            }
         }
     }
 }
@@ -95,11 +95,11 @@ fn give_up_rights() -> nix::Result<()> {
         setresgid(group, group, group)?;
         setresuid(user, user, user)?;
     }
-    // A core dump would hold the node's keys. Last, for the kernel decides anew when the user changes.
+    // A core dump would contain the node's keys. This call comes last, because the kernel resets the flag when the user changes.
     set_dumpable(false)
 }
 
-/// Sockets on the node's own address, so that peers see it as source.
+/// Binds sockets to the node's own address, so that peers see it as the source address.
 struct At {
     address: IpAddr,
     sockets: UdpSocketFactory,

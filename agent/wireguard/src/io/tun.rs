@@ -15,20 +15,20 @@ use nix::unistd::write;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Packets that are read before others have their turn.
+/// The max number of packets that are read before yielding to other tasks.
 const BATCH: usize = 64;
-/// The largest packet there is.
+/// The max size of an IP packet, in bytes.
 const LARGEST: usize = 65_535;
 
 nix::ioctl_readwrite_bad!(set_interface, libc::TUNSETIFF, libc::ifreq);
 
-/// Makes a TUN device in the network namespace of the calling thread. It lives as long as somebody has the descriptor.
+/// Creates a TUN device in the network namespace of the calling thread. The device exists as long as the descriptor is open.
 ///
 /// # Errors
-/// What the kernel refuses: no /dev/net/tun, no right to it, or a device of that name that somebody else holds.
+/// Fails if /dev/net/tun is missing or not accessible, or if another process holds a device of that name.
 pub fn make(name: &str) -> io::Result<OwnedFd> {
     let device = open("/dev/net/tun", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?;
-    // SAFETY: all zero is valid for the kernel's struct of plain numbers and bytes.
+    // SAFETY: `ifreq` contains only plain numbers and bytes, so all zeros is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     if name.len() >= request.ifr_name.len() {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -42,19 +42,19 @@ pub fn make(name: &str) -> io::Result<OwnedFd> {
     Ok(device)
 }
 
-/// The packets of such a device.
+/// Reads and writes the packets of a TUN device.
 #[derive(Clone)]
 pub struct Tun {
     device: Arc<AsyncFd<OwnedFd>>,
-    /// Room for what of a packet does not fit into a buffer of the pool.
+    /// A scratch buffer for the part of a packet that does not fit into a pool buffer.
     rest: Vec<u8>,
 }
 
 impl Tun {
-    /// Needs a tokio runtime.
+    /// Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// When the descriptor is none that can be waited for.
+    /// Fails if the descriptor cannot be polled.
     pub fn new(device: OwnedFd) -> io::Result<Self> {
         let flags = OFlag::from_bits_retain(fcntl(&device, FcntlArg::F_GETFL)?);
         fcntl(&device, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
@@ -98,11 +98,11 @@ impl IpRecv for Tun {
                 Ok(())
             })
             .await?;
-        // What is no IP packet is nobody's.
+        // Drop anything that is not an IP packet.
         Ok(packets.into_iter().filter_map(|packet| packet.try_into_ip().ok()))
     }
 
-    /// Packets are padded to a multiple of 16 bytes, which the device's own MTU is already.
+    /// No limit is needed here: packets are padded to a multiple of 16 bytes, and the device's own MTU is already such a multiple.
     fn mtu(&self) -> MtuWatcher {
         MtuWatcher::new(u16::MAX)
     }

@@ -1,7 +1,6 @@
-//! Chooses the place (such as a connection) to evict when a client has used up its share, or when all places are taken.
+//! Chooses the entry (such as a connection) to evict when a client exceeds its limit, or when the table is full.
 //!
-//! The newcomer is always admitted. The table finds the network with the most places, and the client with the most places in that
-//! network. That client loses its oldest place. So idle connections keep nobody out, and a flood evicts its own connections first.
+//! A new entry is always admitted first. The table then finds the network with the most entries, and the client with the most entries in that network. That client's oldest entry is evicted. So idle connections lock nobody out, and a flood evicts its own connections first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,16 +13,15 @@ mod tests;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Places of all clients together.
+    /// The maximum number of entries of all clients together.
     pub in_all: usize,
-    /// Places of one client.
+    /// The maximum number of entries per client.
     pub of_one: usize,
-    /// A place younger than this gives way only to a client that has fewer places. Other newcomers are refused. Without a grace, a client
-    /// that asks faster than it is answered would push out each of its questions before the answer comes.
+    /// An entry younger than this is evicted only for a client that has fewer entries. Other new entries are rejected. Without this grace period, a client that sends queries faster than they are answered would evict each of them before its response arrives.
     pub grace: Duration,
 }
 
-/// The places that are taken. `T` is the handle by which the owner of the table ends a place.
+/// The admitted entries. `T` is the handle with which the table's owner closes an evicted entry.
 #[derive(Debug)]
 pub struct Table<T> {
     limits: Limits,
@@ -36,7 +34,7 @@ pub struct Table<T> {
 #[derive(Debug)]
 struct Entry<T> {
     source: Source,
-    /// When the place was taken or renewed.
+    /// When the entry was inserted or last renewed.
     since: Duration,
     is_pinned: bool,
     handle: T,
@@ -58,8 +56,7 @@ impl<T> Table<T> {
         self.limits = limits;
     }
 
-    /// Returns the number of the new place, and the handle of the place that is given up for it. That is the newcomer's own handle if the
-    /// newcomer is refused. `now`: the time since any fixed moment.
+    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted for it. If the new entry is rejected, its own handle is returned. `now` is the time since any fixed instant.
     pub fn enter(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
         self.last += 1;
         let entry = Entry {
@@ -75,7 +72,7 @@ impl<T> Table<T> {
         (self.last, surplus.and_then(|number| self.leave(number)))
     }
 
-    /// The place that must go, now that `newcomer` has taken the last one.
+    /// Returns the entry to evict, if the entry just inserted for `newcomer` exceeds a limit.
     fn surplus(&self, newcomer: Source, now: Duration) -> Option<u64> {
         let is_over_share = self.clients.of(newcomer) > self.limits.of_one;
         if !is_over_share && self.entries.len() <= self.limits.in_all {
@@ -93,21 +90,21 @@ impl<T> Table<T> {
         })
     }
 
-    /// The place is in use. It counts as new from now on.
+    /// Marks the entry as just used, which resets its age.
     pub fn renew(&mut self, number: u64, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&number) {
             entry.since = now;
         }
     }
 
-    /// The place never gives way from now on.
+    /// Exempts the entry from eviction.
     pub fn pin(&mut self, number: u64) {
         if let Some(entry) = self.entries.get_mut(&number) {
             entry.is_pinned = true;
         }
     }
 
-    /// Frees the place, unless it was given up before.
+    /// Removes the entry. Returns `None` if it was already evicted.
     pub fn leave(&mut self, number: u64) -> Option<T> {
         let entry = self.entries.remove(&number)?;
         self.clients.remove(entry.source);
@@ -116,7 +113,7 @@ impl<T> Table<T> {
     }
 }
 
-/// How many places each client or network has. Those without a place are forgotten.
+/// The number of entries per client or network. Zero counts are removed.
 #[derive(Debug, Default)]
 struct Counts(BTreeMap<Source, usize>);
 

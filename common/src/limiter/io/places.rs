@@ -1,5 +1,4 @@
-//! Limits the number of async tasks. Each task holds a *place*, and ends when it is evicted. `core/table.rs` chooses the place to
-//! evict.
+//! Limits the number of async tasks. Each task holds a permit, and ends when that permit is evicted. `core/table.rs` chooses which one to evict.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,14 +9,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limiter::core::table::{Limits, Table};
 
-/// Clones share the same places.
+/// Hands out permits fairly among clients. Clones share the same permits.
 #[derive(Clone, Debug)]
 pub struct Places {
     table: Arc<Mutex<Table<CancellationToken>>>,
     began: Instant,
 }
 
-/// One client's place. Dropping it frees it.
+/// A permit for one connection or query. Dropping it releases it.
 #[derive(Debug)]
 pub struct Place {
     places: Places,
@@ -33,7 +32,7 @@ impl Places {
         }
     }
 
-    /// Never waits. A client that is refused gets a place that is lost already.
+    /// Acquires a permit without waiting. A rejected client gets a permit that is already evicted.
     pub fn take(&self, client: IpAddr) -> Place {
         let lost = CancellationToken::new();
         let now = self.began.elapsed();
@@ -58,7 +57,7 @@ impl Place {
         self.lost.is_cancelled()
     }
 
-    /// Runs `work` until it ends, or returns `None` when the place is lost. Work for a lost place does not begin.
+    /// Runs `work` to completion, or returns `None` when the permit is evicted. If it is already evicted, `work` does not start.
     pub async fn hold<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -67,7 +66,7 @@ impl Place {
         }
     }
 
-    /// The client has used the place just now, so its idle places give way first.
+    /// Marks the permit as just used, so that the client's idle permits are evicted first.
     pub fn renew(&self) {
         let now = self.places.began.elapsed();
         self.places.table().renew(self.number, now);

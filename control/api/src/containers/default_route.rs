@@ -1,6 +1,4 @@
-//! Keeps a plain container's default route and ports on a network of its node, as in Swarm. Docker gives both to the first network by name
-//! that has a gateway, so the overlay endpoints of such a container must have none. Docker stores the driver option that says so with
-//! the container, and passes it to Skep's driver at every start.
+//! Keeps a plain container's default route and ports on a node-local network, as in Swarm. Docker assigns both to the first network, by name, that has a gateway, so the container's overlay endpoints must have none. A driver option requests this. Docker stores it with the container, and passes it to Skep's driver at every start.
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};

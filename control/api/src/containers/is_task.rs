@@ -13,17 +13,17 @@ use crate::core::query::Query;
 use crate::daemon::ApiError;
 use crate::pass::Call;
 
-/// On every container of a task.
+/// The label that every task container has.
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
-/// Lists containers, of tasks or others alone if `is-task` says so.
+/// Lists containers, and applies the `is-task` filter if the request has one.
 pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
     let filters = Filters::parse_any(query.get("filters"));
     let Some((mut filters, are_tasks)) = filters.ok().and_then(|filters| {
         let are_tasks = are_tasks(filters.get("is-task"))?;
         Some((filters, are_tasks))
     }) else {
-        // What is wrong with it the Engine says.
+        // Let the Engine report an invalid filter.
         return list(api, call, query).await;
     };
     filters.take("is-task");
@@ -32,7 +32,7 @@ pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
     if are_tasks {
         filters.add("label", TASK_LABEL);
     } else if let Some(count) = query.get("limit").parse().ok().filter(|count| *count > 0) {
-        // With a limit stopped containers are listed too.
+        // With a limit, Docker also lists stopped containers.
         limit = Some(count);
         query.remove("limit");
         query.set("all", "1".to_string());
@@ -49,7 +49,7 @@ pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
     json(StatusCode::OK, &containers)
 }
 
-/// `None`: it is not asked for, or not by a word that means anything.
+/// Returns `None` if the filter is absent or invalid.
 fn are_tasks(words: &[String]) -> Option<bool> {
     match words {
         [word] if matches!(word.as_str(), "true" | "1") => Some(true),

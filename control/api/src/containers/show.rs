@@ -1,4 +1,4 @@
-//! Rewrites the Engine's answers to `docker ps` and `inspect`, so that they show swarm networks instead of their local stand-ins.
+//! Rewrites the Engine's responses to `docker ps` and `inspect`, so that they show swarm networks instead of the local networks that represent them.
 
 use hyper::StatusCode;
 use serde_json::Value;
@@ -16,7 +16,7 @@ use crate::pass::{Call, pass, pass_with, stream};
 pub(super) async fn list(api: &Api, mut call: Call, query: &Query) -> Answer {
     let known = twins(api.daemon.as_ref());
     if query.has("filters") && !known.is_empty() {
-        // The Engine judges the keys.
+        // The Engine validates the keys.
         if let Ok(mut asked) = Filters::parse_any(query.get("filters")) {
             asked.set_if_there("network", |network| known.engine_id(network));
             let mut query = query.clone();
@@ -27,7 +27,7 @@ pub(super) async fn list(api: &Api, mut call: Call, query: &Query) -> Answer {
     shown(api, call).await
 }
 
-/// One container or a list of them, with twin ids replaced.
+/// Forwards an inspect or list request, and replaces the ids of local networks in the response.
 pub(super) async fn shown(api: &Api, call: Call) -> Answer {
     let known = twins(api.daemon.as_ref());
     if known.is_empty() {

@@ -39,7 +39,7 @@ impl Event {
         })
     }
 
-    /// As moby daemon/events/filter.go does: names and ids of every kind match by prefix.
+    /// Applies `filters` as moby daemon/events/filter.go does: names and ids of every kind match by prefix.
     pub fn passes(&self, filters: &Filters) -> bool {
         let name = self.attributes.get("name").map_or("", String::as_str);
         let named = [
@@ -64,7 +64,7 @@ impl Event {
     }
 }
 
-/// What a client would be told of the way from `old` to `new`. `now` dates removals; the rest is dated by its record.
+/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`; other events get their record's.
 pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Event> {
     let mut events = diff("network", &old.networks, &new.networks, now, &network);
     events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
@@ -76,7 +76,7 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     events
 }
 
-/// What is said of a record and its predecessor; none if it is not worth an event.
+/// Returns an event's timestamp and attributes, given the previous and the current record. `None` if the change needs no event.
 type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
 
 fn diff<T: PartialEq>(
@@ -181,7 +181,7 @@ fn service(old: Option<&Service>, service: &Service) -> Option<(Timestamp, BTree
     Some((service.meta.updated_at, attributes))
 }
 
-/// Of a service with a schedule.
+/// The state of a scheduled service's latest run.
 fn last_run(service: &Service) -> &str {
     let last = service.cron.as_ref().and_then(|cron| cron.runs.last());
     last.map_or("", |run| run.state().word())

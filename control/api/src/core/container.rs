@@ -10,19 +10,19 @@ use skep_orchestrator::sockets::{self, Sockets};
 
 use crate::daemon::Addresses;
 
-/// A network that a create body names.
+/// A network endpoint that a create request asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// As the client wrote it.
+    /// The network's name or id, as the client wrote it.
     pub network: String,
     pub aliases: Vec<String>,
     /// Maps each alias of `--link NAME:ALIAS` to its name.
     pub links: BTreeMap<String, String>,
-    /// Those that the client fixed.
+    /// The static addresses that the client requested.
     pub addresses: Addresses,
 }
 
-/// What a wish became.
+/// The attachment that the swarm granted for a requested endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewAttachment {
     pub wish: Wish,
@@ -30,17 +30,17 @@ pub struct NewAttachment {
     /// Without prefix lengths.
     pub addresses: Addresses,
     pub engine_id: String,
-    /// The twin's name, which is the overlay's.
+    /// The name of both the overlay and its local network.
     pub name: String,
 }
 
-/// Networks that only the Engine can mean.
+/// Whether this is one of the Engine's built-in network modes, and thus never an overlay.
 pub fn is_predefined(network: &str) -> bool {
     matches!(network, "" | "default" | "bridge" | "host" | "none" | "nat")
         || network.starts_with("container:")
 }
 
-/// Gives the members that are read here their names in Docker's API reference. Go accepts them in upper and lower case.
+/// Renames the fields that this module reads to their spelling in Docker's API reference. Go matches field names case-insensitively.
 pub fn spell_create(body: &mut Value) {
     spell(
         Some(body),
@@ -94,7 +94,7 @@ fn is_endpoint(value: &Value) -> bool {
     is_object_or_absent(value) && is_object_or_absent(&value["IPAMConfig"])
 }
 
-/// Whether what we read and write in a create body has the types of the API. We would replace what has not.
+/// Whether the fields that Skep reads and writes in a create body have the API's types. Skep would overwrite a field of another type.
 pub fn is_create_body(body: &Value) -> bool {
     let networking = &body["NetworkingConfig"];
     let endpoints = &networking["EndpointsConfig"];
@@ -113,7 +113,7 @@ pub fn is_connect_body(body: &Value) -> bool {
     body.is_object() && (name.is_string() || name.is_null()) && is_endpoint(&body["EndpointConfig"])
 }
 
-/// Every network a create body names that might be an overlay; the one of `NetworkMode` first.
+/// Returns the networks in a create body that might be overlays. The network of `NetworkMode` comes first.
 pub fn wishes(body: &Value) -> Vec<Wish> {
     let mode = body
         .pointer("/HostConfig/NetworkMode")
@@ -143,7 +143,6 @@ pub fn sources(config: &Value) -> Option<String> {
     config["Labels"][sources::LABEL].as_str().map(str::to_string)
 }
 
-/// One endpoint's wish.
 pub fn wish(network: &str, endpoint: &Value) -> Wish {
     let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
     let fixed = |key: &str| endpoint["IPAMConfig"][key].as_str().unwrap_or("").to_string();
@@ -178,7 +177,7 @@ pub fn names(name: &str, config: &Value) -> Vec<String> {
     names
 }
 
-/// Writes the attachments into a create body: the Engine's ids and names of the twin networks, and fixed addresses.
+/// Writes the attachments into a create body: the Engine's ids and names of the local networks, and static addresses.
 pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
     for attachment in attachments {
         let host = member(body, "HostConfig");
@@ -196,7 +195,7 @@ pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
     }
 }
 
-/// Fixes the addresses of an endpoint.
+/// Sets the static addresses of an endpoint.
 pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
     let fixed = child(object(endpoint), "IPAMConfig");
     for (key, address) in [("IPv4Address", &addresses.v4), ("IPv6Address", &addresses.v6)] {
@@ -206,7 +205,7 @@ pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
     }
 }
 
-/// Takes all endpoints but the one of `NetworkMode` out of a create body: an Engine below API 1.44 takes one.
+/// Removes and returns all endpoints of a create body except that of `NetworkMode`. Engines below API 1.44 accept only one.
 pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Value)> {
     let given = body.pointer("/NetworkingConfig/EndpointsConfig");
     if given

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::shape::Labels;
 
-/// Values by key; of one key any may match, labels must all.
+/// Filter values by key. Any one value of a key must match, except for labels, which must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters(BTreeMap<String, Vec<String>>);
 
@@ -21,7 +21,7 @@ pub enum FilterError {
 }
 
 impl Filters {
-    /// Reads the query value; a key that is not in `known` is refused.
+    /// Parses the query value. Rejects keys that are not in `known`.
     pub fn parse(text: &str, known: &[&str]) -> Result<Filters, FilterError> {
         let filters = Filters::parse_any(text)?;
         match filters.0.keys().find(|key| !known.contains(&key.as_str())) {
@@ -30,7 +30,7 @@ impl Filters {
         }
     }
 
-    /// Reads the query value whatever its keys.
+    /// Parses the query value, and accepts any key.
     pub fn parse_any(text: &str) -> Result<Filters, FilterError> {
         if text.is_empty() {
             return Ok(Filters::default());
@@ -67,7 +67,7 @@ impl Filters {
         self.0.contains_key(key)
     }
 
-    /// The values of a key, which is then no longer filtered by.
+    /// Removes a key and returns its values.
     pub fn take(&mut self, key: &str) -> Vec<String> {
         self.0.remove(key).unwrap_or_default()
     }
@@ -76,12 +76,12 @@ impl Filters {
         self.0.entry(key.to_string()).or_default().push(value.to_string());
     }
 
-    /// Whether what has these labels is to be pruned, by `label` and `label!`.
+    /// Whether the filters `label` and `label!` select an object with these labels for pruning.
     pub fn prunes(&self, labels: &Labels) -> bool {
         self.labels("label", labels) && !(self.has("label!") && self.labels("label!", labels))
     }
 
-    /// Replaces those values of a key that `map` has another for.
+    /// Replaces each value of `key` for which `map` returns `Some`.
     pub fn set_if_there(&mut self, key: &str, map: impl Fn(&str) -> Option<String>) {
         for value in self.0.get_mut(key).into_iter().flatten() {
             if let Some(other) = map(value) {
@@ -90,12 +90,12 @@ impl Filters {
         }
     }
 
-    /// Whether `key` is not filtered by, or one of its values is `actual`.
+    /// Whether `key` has no filter, or one of its values equals `actual`.
     pub fn exact(&self, key: &str, actual: &str) -> bool {
         self.any(key, |wanted| wanted == actual)
     }
 
-    /// Whether `key` is not filtered by, or one of its values begins `actual`.
+    /// Whether `key` has no filter, or one of its values is a prefix of `actual`.
     pub fn prefix(&self, key: &str, actual: &str) -> bool {
         self.any(key, |wanted| actual.starts_with(wanted))
     }
@@ -113,7 +113,7 @@ impl Filters {
         })
     }
 
-    /// The query value again.
+    /// Encodes the filters as a query value.
     pub fn encode(&self) -> String {
         serde_json::to_string(&self.0).unwrap_or_default()
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, Records, task_name};
 
-/// Texts of moby daemon/cluster/helpers.go.
+/// The messages are those of moby daemon/cluster/helpers.go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FindError {
     #[error("{kind} {reference} not found")]
@@ -96,7 +96,7 @@ pub fn payload<'a>(
     })
 }
 
-/// By address, with or without its prefix length, or by id.
+/// Finds a floating IP by address, with or without its prefix length, or by id.
 pub fn ingress_address<'a>(
     state: &'a ClusterState,
     reference: &str,

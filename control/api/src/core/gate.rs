@@ -1,15 +1,13 @@
-//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby ignores
-//! them too (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions. `api/core/older.rs`
-//! handles options that an older Docker Engine lacks.
+//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby ignores them too (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Responses are the same for all versions. `api/core/older.rs` handles options that an older Docker Engine lacks.
 
 use skep_model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};
 
 use super::version::ApiVersion;
 
-/// Resets a part of a spec, as if it were absent.
+/// Resets an option of a spec, as if it were absent.
 type Drop = fn(&mut ServiceSpec);
 
-/// The first minor version of the API that has the part.
+/// Each option, with the first minor API version that supports it.
 const PARTS: &[(u32, Drop)] = &[
     (40, |spec| container(spec).sysctls.clear()),
     (40, |spec| placement(spec, |placement| placement.max_replicas = 0)),
@@ -64,7 +62,7 @@ fn resources(spec: &mut ServiceSpec, change: fn(&mut ResourceRequirements)) {
     spec.task.resources.as_mut().map(change);
 }
 
-/// Resets all parts that are newer than the client's API version. Without a version, nothing is reset.
+/// Resets all options that are newer than the client's API version. Without a version, nothing is reset.
 pub fn adjust(version: Option<ApiVersion>, spec: &mut ServiceSpec) {
     let Some(version) = version else { return };
     for (minor, drop) in PARTS {

@@ -1,5 +1,4 @@
-//! Parses the JSON of requests as Go does: member names are case-insensitive, and `null` means absent. Reports missing members, and
-//! "invalid JSON: ..." with the member's location. `swarm/src/model/json.rs` writes JSON.
+//! Parses the JSON of requests as Go does: field names are case-insensitive, and `null` means absent. Reports missing fields, and "invalid JSON: ..." with the field's path. `swarm/src/model/json.rs` writes JSON.
 
 use std::fmt;
 
@@ -11,12 +10,11 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
-/// Why a value cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// The member's own type refused the value. The text is Swarm's.
+    /// The field's own type rejected the value. The message is Swarm's.
     Refused(String),
-    /// The value has the wrong type, such as a text where the API expects a number.
+    /// The value has the wrong type, such as a string where the API expects a number.
     Kind { place: String, reason: String },
 }
 
@@ -55,7 +53,7 @@ impl Error for ReadError {
         ReadError::Refused(match field {
             // moby daemon/cluster/convert/service.go.
             "TaskTemplate" | "ContainerSpec" => "mismatched Runtime and *Spec fields".to_string(),
-            // In Go, an absent text is an empty one.
+            // In Go, an absent string is an empty string.
             _ => format!("invalid {field}: \"\""),
         })
     }
@@ -77,8 +75,7 @@ impl ReadError {
     }
 }
 
-/// # Errors
-/// [`ReadError`]: what is wrong, and where.
+/// Deserializes `value` by Go's rules. The error says what is wrong, and where.
 pub fn read<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
     T::deserialize(Reader(value))
 }
@@ -147,8 +144,7 @@ struct Members {
 }
 
 impl Members {
-    /// Members of a struct get the exact names of its `fields`. In a map (`fields` is empty), the user chose the names, so they
-    /// stay.
+    /// For a struct, renames the members to the exact spelling in `fields`. For a map (`fields` is empty), keeps the user's keys.
     fn of(mut members: Map<String, Value>, fields: &[&str]) -> Members {
         members.retain(|_, value| !value.is_null());
         let mut named: Vec<(String, Value)> = Vec::with_capacity(members.len());
@@ -209,7 +205,7 @@ impl<'de> SeqAccess<'de> for Elements {
     }
 }
 
-/// The JSON object `body` with the member `name` set, in whatever case the client spelled it. `None` if `body` is no object.
+/// Sets the field `name` in the JSON object `body`, replacing it in any letter case. Returns `None` if `body` is not an object.
 pub fn with_member(body: &[u8], name: &str, value: Value) -> Option<Vec<u8>> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice(body) else {
         return None;

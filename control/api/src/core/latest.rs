@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The newest of its kind. Most readers know the one before: what changed since then is written once for all of them.
+/// The latest version of a value. Most readers have the previous version, so the event for that step is encoded once and shared.
 pub struct Latest<T> {
     pub now: Arc<T>,
     before: Option<(Arc<T>, Bytes)>,
@@ -33,7 +33,7 @@ impl<T> Latest<T> {
         }
     }
 
-    /// `event`: what changed; `None`: nothing, so that nobody has to hear of it.
+    /// Returns the successor that holds `new`. `event` encodes the change. If it returns `None`, nothing changed and there is no successor.
     pub fn next(&self, new: T, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Self> {
         let event = event(&self.now, &new)?;
         Some(Latest {
@@ -42,7 +42,7 @@ impl<T> Latest<T> {
         })
     }
 
-    /// For a reader who knows `seen`. All begin with the first one.
+    /// Returns the event that brings a reader from `seen` up to date. Every reader starts from the initial value.
     pub fn since(&self, seen: &Arc<T>, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Bytes> {
         let (before, step) = self.before.as_ref()?;
         if Arc::ptr_eq(seen, &self.now) {
@@ -69,7 +69,7 @@ mod tests {
         assert_eq!(third.since(&third.now, event), None);
         assert_eq!(third.since(&second.now, event).unwrap(), "2 to 3");
         assert_eq!(third.since(&first.now, event).unwrap(), "1 to 3");
-        // Written once for all who saw the second.
+        // The update is serialized once for all readers that saw the second version.
         assert_eq!(third.since(&second.now, |_, _| None).unwrap(), "2 to 3");
     }
 }

@@ -1,5 +1,4 @@
-//! Builds the view of the swarm that the web UI shows (`GET /skep/watch`). Selects the tasks and fields to include, and finds the
-//! changes since the previous view. `api/core/load.rs` computes CPU, memory and traffic.
+//! Builds the snapshot of the swarm that the dashboard shows (`GET /skep/watch`). Selects the tasks and fields to include, and finds the changes since the previous snapshot. `api/core/load.rs` computes CPU, memory and traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ mod tests;
 /// Label that `docker stack deploy` sets.
 const STACK: &str = "com.docker.stack.namespace";
 
-/// The swarm as the page shows it at one moment.
+/// The swarm as the dashboard shows it at one moment.
 #[derive(Debug, Default)]
 pub struct Picture {
     swarm: Arc<str>,
@@ -35,26 +34,26 @@ pub struct Picture {
     addresses: Objects,
 }
 
-/// What a picture is made of.
+/// The data from which a snapshot is built.
 #[derive(Clone, Default)]
 pub struct Scene {
     pub state: Arc<ClusterState>,
-    /// Id of the node that leads.
+    /// The leader's node id.
     pub leader: Option<String>,
     pub around: Arc<Around>,
 }
 
-/// What the swarm's state does not say.
+/// Runtime status that is not part of the swarm's state.
 #[derive(Debug, Default, PartialEq)]
 pub struct Around {
     /// As in `GET /skep/status`.
     pub health: String,
     pub findings: Vec<Finding>,
-    /// Names of nodes, by ingress address.
+    /// The name of the active node of each floating IP.
     pub holders: BTreeMap<String, String>,
 }
 
-/// `before`: the last picture, and what it was made of.
+/// Builds a snapshot. `before` is the previous input and snapshot, whose unchanged objects are reused.
 pub fn draw(scene: &Scene, before: Option<(&Scene, &Picture)>) -> Picture {
     let state = &*scene.state;
     let old = before.map(|(scene, _)| &*scene.state);
@@ -194,7 +193,7 @@ fn mode(service: &Service) -> &'static str {
     }
 }
 
-/// How far an update is: wanted tasks that run by the present spec, of all.
+/// The progress of an update: how many of the desired slots run the current spec.
 fn update(state: &ClusterState, service: &Service, status: &UpdateStatus, tasks: &[&Task]) -> Value {
     let is_new = |task: &&&Task| {
         let node = state.nodes.get(&task.node_id).map(|node| &**node);
@@ -212,12 +211,12 @@ fn update(state: &ClusterState, service: &Service, status: &UpdateStatus, tasks:
     })
 }
 
-/// Without the digest.
+/// Strips the digest from an image reference.
 fn bare_image(image: &str) -> &str {
     image.split_once('@').map_or(image, |(image, _)| image)
 }
 
-/// Names by which the gateway leads to the service, as its labels say.
+/// The host names that the gateway routes to the service, according to its labels.
 fn hosts(spec: &ServiceSpec, is_strict: bool) -> Vec<&str> {
     if !is_exposed(&spec.labels, is_strict) {
         return Vec::new();
@@ -230,7 +229,7 @@ fn hosts(spec: &ServiceSpec, is_strict: bool) -> Vec<&str> {
     }
 }
 
-/// Of a rule such as ``Host(`a.example.com`) && PathPrefix(`/x`)``.
+/// Extracts the host names from a rule such as ``Host(`a.example.com`) && PathPrefix(`/x`)``.
 fn hosts_of(rule: &str) -> impl Iterator<Item = &str> {
     let matchers = rule.split("Host(").skip(1);
     matchers.flat_map(|rest| {
@@ -239,7 +238,7 @@ fn hosts_of(rule: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// All that have not ended, and of each place the newest one that has. Tasks that were never given to a service's place do not occur.
+/// Returns all tasks that have not ended, and the newest ended task of each slot. Tasks that never had a slot are left out.
 fn shown(state: &ClusterState) -> Vec<&Arc<Task>> {
     let mut live = Vec::new();
     let mut ended: BTreeMap<(&str, Place), &Arc<Task>> = BTreeMap::new();
@@ -308,7 +307,7 @@ fn ms(at: Timestamp) -> i64 {
     at / 1_000_000
 }
 
-/// The first event of a stream. `own`: name of the node that answers.
+/// Encodes the first event of a stream, with the full snapshot. `own` is the name of the serving node.
 pub fn all(picture: &Picture, at: Timestamp, own: &str, can_change: bool) -> String {
     let head = json!({"at": ms(at), "self": own, "can_change": can_change}).to_string();
     let mut text = head.trim_end_matches('}').to_string();
@@ -320,7 +319,7 @@ pub fn all(picture: &Picture, at: Timestamp, own: &str, can_change: bool) -> Str
     text
 }
 
-/// What is not the same any more. `None`: all is.
+/// Encodes the changes from `old` to `new`. Returns `None` if there are none.
 pub fn change(old: &Picture, new: &Picture, at: Timestamp) -> Option<String> {
     let head = json!({"at": ms(at)}).to_string();
     let mut text = head.trim_end_matches('}').to_string();

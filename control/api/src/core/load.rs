@@ -1,5 +1,4 @@
-//! Computes the load figures for the web UI, as rates between two measurements of each node (`agent/src/measure/`). The figures are
-//! rounded as the page shows them, so that only visible changes are sent.
+//! Computes the load figures for the dashboard, as rates between two measurements of each node (`agent/src/measure/`). The figures are rounded to the displayed precision, so that only visible changes are sent.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +7,22 @@ use skep_model::{Measure, TaskMeasure};
 
 use super::objects::{Objects, changes, objects};
 
-/// By node id.
+/// Measurements by node id.
 type All = BTreeMap<String, Measure>;
 
 const SECOND: f64 = 1e9;
-/// Binary digits that are told: one percent and one in a thousand.
+/// Significant bits of reported values: a precision of about 1% and 0.1%.
 const ROUGH: u32 = 7;
 const FINE: u32 = 10;
 
-/// By id.
+/// The load of nodes and tasks, by id.
 #[derive(Debug, Default)]
 pub struct Load {
     nodes: Objects,
     tasks: Objects,
 }
 
-/// Of nodes and tasks that are in both measurements. `told`: the last one of these.
+/// Computes the load of the nodes and tasks that are in both measurements. `told` is the previous result.
 pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
     let both = now.iter().filter_map(|(id, new)| {
         let old = before.get(id).filter(|old| new.at > old.at)?;
@@ -42,7 +41,7 @@ pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
     }
 }
 
-/// The event for whoever knows `old`. It also comes if nothing has changed: the page draws lines of it.
+/// Encodes the changes from `old` to `new`. An event is sent even if nothing changed, because each one extends the dashboard's charts.
 pub fn change(old: &Load, new: &Load) -> String {
     let mut text = String::from("{");
     changes(&mut text, "nodes", &old.nodes, &new.nodes);
@@ -80,7 +79,7 @@ fn task(old: &TaskMeasure, new: &TaskMeasure, seconds: f64) -> Value {
     })
 }
 
-/// Processors in use, with two digits that count: 0.07, 1.5, 12. From their time in nanoseconds.
+/// The number of CPUs in use, to two significant digits: 0.07, 1.5, 12. `old` and `new` are CPU times in nanoseconds.
 fn processors(old: u64, new: u64, seconds: f64) -> f64 {
     let used = new.saturating_sub(old) as f64 / SECOND / seconds;
     let parts = match used {
@@ -91,12 +90,12 @@ fn processors(old: u64, new: u64, seconds: f64) -> f64 {
     (used * parts).round() / parts
 }
 
-/// In a second.
+/// The increase of a counter per second.
 fn rate(old: u64, new: u64, seconds: f64) -> u64 {
     coarse((new.saturating_sub(old) as f64 / seconds).round() as u64, ROUGH)
 }
 
-/// Rounded to so many binary digits.
+/// Rounds `count` to `digits` significant bits.
 pub fn coarse(count: u64, digits: u32) -> u64 {
     let rest = (u64::BITS - count.leading_zeros()).saturating_sub(digits);
     let half = (1_u64 << rest) >> 1;

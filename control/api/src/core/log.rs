@@ -10,16 +10,16 @@ use super::time::seconds;
 const HEADER: usize = 8;
 pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
-/// A message of the server itself: clients end with it as their error.
+/// The stream of server errors. A client exits with such a message as its error.
 pub const SYSTEM_ERROR: u8 = 3;
-/// The Engine cuts longer lines, and each part has its own time and details (moby daemon/logger/copier.go).
+/// The Engine splits longer lines, and each part has its own timestamp and details (moby daemon/logger/copier.go).
 const LINE: usize = 16 << 10;
 /// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// A time that is earlier than the last one by more than this comes of a clock that was set, not of two streams that raced.
+/// A larger backward step in timestamps, in nanoseconds, means that the clock was set rather than that two streams raced.
 const RACE: Timestamp = 1_000_000_000;
 
-/// What every line is told apart by, as `key=value`.
+/// The `key=value` pairs that identify the task on each line.
 pub fn details(task: &Task) -> Vec<String> {
     vec![
         format!("com.docker.swarm.node.id={}", task.node_id),
@@ -28,50 +28,50 @@ pub fn details(task: &Task) -> Vec<String> {
     ]
 }
 
-/// How lines of one task are written.
+/// The format of one task's log lines.
 #[derive(Clone, Debug)]
 pub struct Style {
-    /// Empty: none are asked for. Else a line of the Engine begins with those of its own, which may be none.
+    /// Empty if the client requested no details. Otherwise each line from the Engine starts with its own details, which may be empty.
     pub details: Vec<String>,
-    /// The Engine's lines begin with a time.
+    /// The Engine's lines start with a timestamp.
     pub timed: bool,
-    /// The client gets the times.
+    /// The client requested timestamps.
     pub timestamps: bool,
     /// The task has a terminal: one stream, no frames.
     pub tty: bool,
 }
 
-/// Turns the Engine's stream to Swarm's, piece by piece.
+/// Converts the Engine's log stream to Swarm's format, chunk by chunk.
 pub struct Rewriter {
     style: Style,
     rest: Vec<u8>,
     reached: Reached,
 }
 
-/// A line of the Engine.
+/// A log line from the Engine.
 struct Line<'a> {
     stream: u8,
-    /// 0 if it has no time.
+    /// 0 if the line has no timestamp.
     at: Timestamp,
-    /// The time as the Engine wrote it, with the space behind it.
+    /// The timestamp as the Engine wrote it, including the trailing space.
     time: &'a [u8],
     /// The details and the text.
     rest: &'a [u8],
 }
 
-/// How far a log was read, by the times of its lines.
+/// The read position in a log, by line timestamps.
 #[derive(Default)]
 struct Reached {
-    /// The latest time; 0 before the first line.
+    /// The latest timestamp; 0 before the first line.
     at: Timestamp,
-    /// Lines with that time.
+    /// The number of lines read with that timestamp.
     lines: usize,
     /// How many of them the Engine is about to repeat.
     repeated: usize,
 }
 
 impl Reached {
-    /// Whether a line of this time was not read before.
+    /// Advances the cursor, and returns whether the line with this timestamp was not read before.
     fn is_new(&mut self, at: Timestamp) -> bool {
         if at == self.at && self.repeated > 0 {
             self.repeated -= 1;
@@ -99,15 +99,15 @@ impl Rewriter {
         }
     }
 
-    /// What was written before `at` is not wanted when the log is resumed.
+    /// Sets the start time, so that a resumed log skips lines from before `at`.
     pub fn begin(&mut self, at: Timestamp) {
         self.reached.at = at;
     }
 
-    /// Takes a piece; answers what is complete.
+    /// Buffers a chunk, and returns the output for the lines that are now complete.
     pub fn take(&mut self, piece: &[u8]) -> Vec<u8> {
         if self.style.tty && !self.style.timed && self.style.details.is_empty() {
-            // A prompt has no end of line.
+            // Pass the bytes through, because a prompt does not end with a newline.
             return piece.to_vec();
         }
         self.rest.extend_from_slice(piece);
@@ -127,7 +127,7 @@ impl Rewriter {
         self.rest.len() > MAX_BUFFERED
     }
 
-    /// What was left when the stream ended in mid-line.
+    /// Returns the incomplete last line, if the stream ended in mid-line.
     pub fn end(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         let rest = std::mem::take(&mut self.rest);
@@ -140,8 +140,7 @@ impl Rewriter {
         out
     }
 
-    /// Prepares for a stream that begins with the last line that was read. Answers from when on the Engine is to send it, as
-    /// its `since`; `None`: no line with a time was read yet.
+    /// Prepares for a new stream that starts at the last line read. Returns the `since` parameter for the Engine, or `None` if no line with a timestamp has been read yet.
     pub fn resume(&mut self) -> Option<String> {
         self.rest.clear();
         self.reached.repeated = self.reached.lines;
@@ -151,7 +150,7 @@ impl Rewriter {
 }
 
 impl Style {
-    /// The first line of the Engine's stream, and its length there.
+    /// Parses the first line of the Engine's stream. Also returns the number of bytes consumed.
     fn next<'a>(&self, stream: &'a [u8]) -> Option<(Line<'a>, usize)> {
         if self.tty {
             let (_, text) = word(self.line(STDOUT, stream).rest, !self.details.is_empty());
@@ -189,7 +188,7 @@ impl Style {
         }
     }
 
-    /// Writes one line of the Engine: `[time ][details ]text`.
+    /// Writes one line from the Engine: `[time ][details ]text`.
     fn rewrite(&self, line: &Line, out: &mut Vec<u8>) {
         let (own, text) = word(line.rest, !self.details.is_empty());
         let time = if self.timestamps { line.time } else { &[] };
@@ -198,7 +197,7 @@ impl Style {
             let own = String::from_utf8_lossy(own);
             let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_string();
             let ours: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
-            // The swarm has the last word on its own keys.
+            // The swarm's keys override the Engine's.
             let own = own
                 .trim_end()
                 .split(',')
@@ -212,7 +211,7 @@ impl Style {
         self.frame(line.stream, &payload, out);
     }
 
-    /// Writes one line that is not the Engine's.
+    /// Writes one line that does not come from the Engine.
     pub fn write(&self, stream: u8, text: &[u8], out: &mut Vec<u8>) {
         let mut payload = Vec::new();
         if !self.details.is_empty() {
@@ -232,7 +231,7 @@ impl Style {
     }
 }
 
-/// Splits the first word off, space included, if there is one to split.
+/// If `is_there`, splits off the first word, including its trailing space.
 fn word(line: &[u8], is_there: bool) -> (&[u8], &[u8]) {
     let end = line.iter().position(|byte| *byte == b' ').map_or(0, |at| at + 1);
     line.split_at(if is_there { end } else { 0 })
@@ -262,7 +261,7 @@ mod tests {
         }
     }
 
-    /// Of a log that is followed; the client wants text alone.
+    /// A rewriter for a followed log whose client wants only the text.
     fn followed(tty: bool) -> Rewriter {
         Rewriter::new(Style {
             details: Vec::new(),
@@ -323,7 +322,7 @@ mod tests {
         let mut log = followed(false);
         assert!(!log.take(&line("09:00:00")).is_empty());
         assert!(!log.take(&line("06:00:00")).is_empty());
-        // Two streams race by moments.
+        // The timestamps of two streams may be slightly out of order.
         assert!(!log.take(&line("05:59:59.999")).is_empty());
         assert_eq!(log.resume().as_deref(), Some("1795500000.000000000"));
     }

@@ -1,5 +1,4 @@
-//! Builds the proposal that `skep volume move` shows before it asks: what moves where, how large it is, and what has to stay. Chooses
-//! the targets for `--from`. Also builds the rows of `skep volume moves`. The rules are in `swarm/src/core/moves.rs`.
+//! Builds the proposal that `skep volume move` shows before it asks for confirmation: what moves where, how large it is, and what has to stay. Chooses the targets for `--from`. Also builds the rows of `skep volume moves`. The rules are in `swarm/src/core/moves.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +55,7 @@ impl Target<'_> {
     }
 }
 
-/// What the user has asked for.
+/// The user's selection of volumes and target.
 pub struct Wish<'a> {
     /// The volumes to move. Those that are linked to them move, too.
     pub seeds: &'a [String],
@@ -248,13 +247,13 @@ pub struct MoveRow {
     pub from: String,
     pub to: String,
     pub phase: String,
-    /// The data comes from the target's copy.
+    /// The data comes from the standby on the target.
     pub is_failover: bool,
     /// Why the move failed.
     pub error: String,
     /// Both nodes have cleaned up.
     pub is_finished: bool,
-    /// What the move waits for, apart from the copy itself.
+    /// What the move waits for, apart from the data transfer itself.
     pub waits_for: Vec<String>,
     pub kept: Vec<RetainedVolume>,
     pub pass: u32,
@@ -264,7 +263,7 @@ pub struct MoveRow {
     pub is_relayed: bool,
     /// The time from the end of the old tasks until the new tasks could start.
     pub pause_ms: i64,
-    /// The tasks that do not run again yet after the decision, each with its state.
+    /// The tasks that have not restarted yet since the move was decided, each with its state.
     pub starting: Vec<String>,
 }
 

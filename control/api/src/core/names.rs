@@ -9,7 +9,7 @@ const SURNAMES: [&str; 16] = [
     "lovelace", "noether", "perlman", "shannon", "turing", "wilson",
 ];
 
-/// A name that is not `taken`, chosen by `chance`; numbered when all plain ones are taken.
+/// Generates a name that is not `taken`, from the random number `chance`. Appends a number once all plain names are taken.
 pub fn invent(chance: u64, taken: impl Fn(&str) -> bool) -> String {
     let pairs = (ADJECTIVES.len() * SURNAMES.len()) as u64;
     let start = chance % pairs;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-/// Those that did not change are shared from one set to the next.
+/// Unchanged objects are shared between consecutive sets.
 pub type Objects = BTreeMap<String, Arc<str>>;
 
-/// The old text if it says the same.
+/// Encodes `value`. Reuses `old` if the text is the same.
 pub fn kept(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
     let text = value.to_string();
     match old.filter(|old| ***old == *text) {
@@ -17,7 +17,7 @@ pub fn kept(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
     }
 }
 
-/// `new` as texts.
+/// Encodes the objects in `new`, and reuses the unchanged ones from `old`.
 pub fn objects<Id: Into<String>>(old: Option<&Objects>, new: impl Iterator<Item = (Id, Value)>) -> Objects {
     let texts = new.map(|(id, value)| {
         let id = id.into();
@@ -47,7 +47,7 @@ pub fn all(text: &mut String, kind: &str, objects: &Objects) {
     member(text, kind, &members);
 }
 
-/// Adds, under the name of their kind, those that are new or different, and `null` for those that are gone.
+/// Adds the new and changed objects under the name of their kind, and `null` for each removed one.
 pub fn changes(text: &mut String, kind: &str, old: &Objects, new: &Objects) {
     let mut members = String::from("{");
     for (id, object) in new {

@@ -9,15 +9,14 @@ use serde_json::{Map, Value, json};
 use super::json::with_member;
 use super::version::ApiVersion;
 
-/// From here on a name is given to one network only, and a MAC address belongs to an endpoint.
+/// Since this version, network names are unique, and a MAC address belongs to an endpoint.
 pub const ONE_NAME: ApiVersion = ApiVersion::v1(44);
-/// From here on the Engine takes several endpoints in one create.
+/// Since this version, the Engine accepts several endpoints in one create request.
 pub const SEVERAL_ENDPOINTS: ApiVersion = ONE_NAME;
-/// From here on `docker volume prune` spares volumes that have a name.
+/// Since this version, `docker volume prune` keeps named volumes.
 pub const NAMED_VOLUMES_STAY: ApiVersion = ApiVersion::v1(42);
 
-/// Options that an older Engine leaves out without a word: where a new container's body has them, since when, and what they are.
-/// A client that knew the Engine's version would refuse them itself.
+/// Options that an older Engine silently ignores: the path in a create body, the first minor version with support, and a description. A client that knew the Engine's version would reject them itself.
 const OPTIONS: [(&str, u32, &str); 2] = [
     ("/HostConfig/Annotations", 43, "an annotation"),
     (
@@ -27,7 +26,7 @@ const OPTIONS: [(&str, u32, &str); 2] = [
     ),
 ];
 
-/// Why the Engine cannot make the container as it is asked for.
+/// Returns an error message if the create body uses an option that the Engine does not support.
 pub fn lost_option(body: &Value, engine: ApiVersion) -> Option<String> {
     let is_given = |path: &str| match body.pointer(path) {
         Some(Value::Object(members)) => !members.is_empty(),
@@ -38,7 +37,7 @@ pub fn lost_option(body: &Value, engine: ApiVersion) -> Option<String> {
     given.find_map(|(_, minor, what)| too_old(what, ApiVersion::v1(*minor), engine))
 }
 
-/// Why the Engine cannot stop a container by a signal that its client chooses.
+/// Returns an error message if the Engine cannot stop a container with a custom signal.
 pub fn lost_signal(engine: ApiVersion) -> Option<String> {
     let since = ApiVersion::v1(42);
     too_old("stopping a container by a signal of one's choice", since, engine)
@@ -49,17 +48,17 @@ fn too_old(what: &str, since: ApiVersion, engine: ApiVersion) -> Option<String> 
     (engine < since).then(text)
 }
 
-/// Whether a client of that version relies on what came with `since`, and the Engine has yet to learn it.
+/// Whether the client expects a behavior introduced in version `since` that the Engine lacks.
 pub fn is_left_to_us(client: Option<ApiVersion>, engine: ApiVersion, since: ApiVersion) -> bool {
     client.is_none_or(|client| client >= since) && engine < since
 }
 
-/// A body of `/networks/create` by which the Engine looks whether the name is taken.
+/// Changes a `/networks/create` body so that the Engine rejects a duplicate name.
 pub fn with_one_name(body: &[u8]) -> Option<Vec<u8>> {
     with_member(body, "CheckDuplicate", Value::Bool(true))
 }
 
-/// Makes the MAC address of the endpoint that a new container starts with the container's own, where it was before.
+/// Copies the MAC address of a new container's first endpoint to the container itself, where older Engines expect it.
 pub fn move_mac_address(body: &mut Value) {
     let none = Map::new();
     let mode = body.pointer("/HostConfig/NetworkMode").and_then(Value::as_str);
@@ -74,7 +73,7 @@ pub fn move_mac_address(body: &mut Value) {
     }
 }
 
-/// Whether the Engine chose the volume's name itself, as it does for one that nobody named.
+/// Whether the Engine generated the volume's name, as it does for anonymous volumes.
 pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -3,7 +3,7 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// A decoded query string; of a repeated key the first counts, as in Go's `Form.Get`.
+/// A decoded query string. If a key is repeated, the first value counts, as in Go's `Form.Get`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
@@ -28,7 +28,7 @@ impl Query {
         self.0.iter().any(|(k, _)| k == key)
     }
 
-    /// moby daemon/server/httputils/form.go BoolValue: all but a few words is true.
+    /// Parses a flag as moby daemon/server/httputils/form.go BoolValue does: all but a few values are true.
     pub fn flag(&self, key: &str) -> bool {
         let value = self.get(key).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
@@ -44,7 +44,6 @@ impl Query {
         self.0.retain(|(k, _)| k != key);
     }
 
-    /// The query string again.
     pub fn encode(&self) -> String {
         let parts: Vec<String> = self
             .0
@@ -55,7 +54,7 @@ impl Query {
     }
 }
 
-/// Undoes percent-encoding; what is malformed stays as it is.
+/// Decodes percent-encoding. Malformed sequences are left unchanged.
 pub fn decode(text: &str, plus_is_space: bool) -> String {
     let text = text.replace('+', if plus_is_space { " " } else { "+" });
     percent_decode_str(&text).decode_utf8_lossy().into_owned()
@@ -71,8 +70,7 @@ pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// A name that a client gave, percent-encoded for the end of a path. `None`: nothing has such a name, and a router that
-/// cleans paths, as Go's does, would take the request for another one (`""`, `..`, `a//b`).
+/// Percent-encodes a client-supplied name for the end of a path. Returns `None` for names such as `""`, `..` and `a//b`. No object has such a name, and a router that cleans paths, as Go's does, would route the request elsewhere.
 pub fn encode_name(name: &str) -> Option<String> {
     let is_clean = name.split('/').all(|part| !matches!(part, "" | "." | ".."));
     is_clean.then(|| encode(name))

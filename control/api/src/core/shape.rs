@@ -1,8 +1,6 @@
-//! Builds the JSON that `ls` and `inspect` show. Each kind of object has a file in `shape/`. This file has only the shared parts:
-//! times, `Version`, `CreatedAt` and `UpdatedAt`.
+//! Builds the JSON that `ls` and `inspect` show. Each kind of object has its own submodule. This file has only the shared parts: times, `Version`, `CreatedAt` and `UpdatedAt`.
 //!
-//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_model`]. Empty members are
-//! omitted where the Go structs omit them, because tools compare what they get with what they sent.
+//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_swarm::model`]. Empty fields are omitted where the Go structs omit them, because tools compare what they get with what they sent.
 
 pub mod cluster;
 pub mod ingress;
@@ -18,7 +16,7 @@ use serde::Serialize;
 pub use skep_model::json::{Labels, is_empty};
 use skep_model::{Meta, Timestamp};
 
-/// RFC 3339 with as many digits of nanoseconds as there are, as Go prints times.
+/// Formats a time as Go does: RFC 3339 with nanoseconds, without trailing zeros.
 pub fn time(at: Timestamp) -> String {
     match jiff::Timestamp::from_nanosecond(i128::from(at)) {
         Ok(time) if at != 0 => time.to_string(),

@@ -2,7 +2,7 @@
 
 use skep_model::Timestamp;
 
-/// Unix seconds with an optional fraction, which is what clients send whatever their users typed.
+/// Parses Unix seconds with an optional fraction. Clients send that format, whatever the user typed.
 pub fn seconds(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<jiff::Timestamp>() {
         let nanoseconds = time
@@ -14,7 +14,7 @@ pub fn seconds(text: &str) -> Option<Timestamp> {
     let whole: i64 = whole.parse().ok()?;
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
     let nanoseconds: i64 = digits.parse().ok()?;
-    // What is farther than a timestamp reaches is as far as it reaches.
+    // Out-of-range times saturate.
     Some(whole.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 

@@ -8,33 +8,33 @@ use skep_model::Flow;
 use super::load::coarse;
 use super::objects::{Objects, changes, objects};
 
-/// Pairs of services. Further ones are left out.
+/// The max number of service pairs. Further pairs are ignored.
 const EDGES: usize = 2000;
-/// After so many looks without a packet, a pair is gone: one that talks now and then does not flicker.
+/// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not flicker.
 const SILENCE: u32 = 3;
-/// Binary digits of what is told: steps of a tenth.
+/// Significant bits of reported values: steps of about a tenth.
 const DIGITS: u32 = 3;
 
-/// Who talked to whom in the last seconds.
+/// The traffic between pairs of services in the last few seconds.
 #[derive(Default)]
 pub struct Traffic(BTreeMap<(String, String), Edge>);
 
 #[derive(Default)]
 struct Edge {
-    /// Since the last look.
+    /// Bytes since the last tick.
     bytes: u64,
-    /// Since the last look: packets by reason.
+    /// Packets dropped since the last tick, by reason.
     dropped: BTreeMap<String, u64>,
     mean_bytes: u64,
     mean_dropped: u64,
-    /// Why packets were dropped last.
+    /// The reason for the most recent drops.
     reason: String,
-    /// Looks without a packet.
+    /// Ticks without a packet.
     silent: u32,
 }
 
 impl Traffic {
-    /// Lines of `GET /skep/flows`.
+    /// Adds the flows in lines from `GET /skep/flows`.
     pub fn add(&mut self, lines: &[u8]) {
         let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         for flow in lines.filter_map(|line| serde_json::from_slice(line).ok()) {
@@ -60,7 +60,7 @@ impl Traffic {
         }
     }
 
-    /// Once a second: what is to be told now. `told`: the last one of these.
+    /// Updates the averages and returns the edges to report. Call once a second. `told` is the previous result.
     pub fn look(&mut self, told: &Objects) -> Objects {
         self.0.retain(|_, edge| edge.silent < SILENCE);
         let edges = self.0.iter_mut().map(|((from, to), edge)| {
@@ -96,7 +96,7 @@ impl Edge {
     }
 }
 
-/// Follows within some seconds; what is new counts at once.
+/// An exponential moving average that converges within a few seconds. The first sample is taken as is.
 fn mean(old: u64, new: u64) -> u64 {
     match old {
         0 => new,
@@ -104,7 +104,7 @@ fn mean(old: u64, new: u64) -> u64 {
     }
 }
 
-/// The event for whoever knows `old`. `None`: nothing has changed.
+/// Encodes the changes from `old` to `new`. Returns `None` if there are none.
 pub fn change(old: &Objects, new: &Objects) -> Option<String> {
     let mut text = String::from("{");
     changes(&mut text, "edges", old, new);
@@ -113,7 +113,7 @@ pub fn change(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Packets from node to node are seen twice: they count where they come from, and those from outside where they arrive.
+/// Both nodes see a packet between them, so it counts only on the source node. External packets count on the destination node.
 fn counts(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let place = ends.find(|node| !node.is_empty());

@@ -1,6 +1,4 @@
-//! Hides *twins*, the local Docker networks that stand for the swarm's networks on this node. Everything that the Engine says about
-//! networks passes through here. Replaces a twin's id with the swarm network's id in `docker ps`, `docker inspect` and
-//! `docker events`, and finds a network by either id.
+//! Hides the local Docker networks that represent the swarm's networks on this node. All network data from the Engine passes through here. Replaces a local network's id with the swarm network's id in `docker ps`, `docker inspect` and `docker events`, and finds a network by either id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +8,11 @@ use skep_model::{NetworkItem, OVERLAY};
 
 use super::shape::network::driver_of;
 
-/// The overlays this node knows, and their twins.
+/// The overlays that this node knows, and their local networks.
 pub struct Twins {
     /// Engine network id -> swarm network id.
     to_swarm: Arc<BTreeMap<String, String>>,
-    /// By swarm network id: all of the swarm on a manager, those it hosts on a worker.
+    /// By swarm network id. A manager has all of the swarm's networks, a worker only those it hosts.
     overlays: BTreeMap<String, NetworkItem>,
 }
 
@@ -23,7 +21,7 @@ impl Twins {
         Twins { to_swarm, overlays }
     }
 
-    /// Whether this node has no twin, so that nothing the Engine says needs a change.
+    /// Whether this node has no local networks, so that the Engine's responses need no rewriting.
     pub fn is_empty(&self) -> bool {
         self.to_swarm.is_empty()
     }
@@ -32,12 +30,12 @@ impl Twins {
         self.overlays.values()
     }
 
-    /// Swarm id of a twin.
+    /// Returns the swarm id for a local network's Engine id.
     pub fn swarm_id(&self, engine_id: &str) -> Option<&str> {
         self.to_swarm.get(engine_id).map(String::as_str)
     }
 
-    /// Engine id of the twin of an overlay given by swarm id or name, if it exists on this node.
+    /// Returns the Engine id of an overlay's local network, if it exists on this node. `reference` is a swarm id or name.
     pub fn engine_id(&self, reference: &str) -> Option<String> {
         let overlay = self.exact(reference)?;
         let (engine_id, _) = self
@@ -47,7 +45,7 @@ impl Twins {
         Some(engine_id.clone())
     }
 
-    /// The overlay of that full swarm id, name, or full engine id.
+    /// Finds an overlay by full swarm id, name, or full Engine id.
     pub fn exact(&self, reference: &str) -> Option<&NetworkItem> {
         self.overlays
             .get(reference)
@@ -55,7 +53,7 @@ impl Twins {
             .or_else(|| self.overlays.get(self.swarm_id(reference)?))
     }
 
-    /// The overlay whose twin's id begins so.
+    /// Finds the overlay whose local network's id starts with `prefix`.
     pub fn by_engine_prefix(&self, prefix: &str) -> Option<&NetworkItem> {
         if prefix.is_empty() {
             return None;
@@ -67,19 +65,19 @@ impl Twins {
         self.overlays.get(swarm_id)
     }
 
-    /// The overlays whose swarm id begins so.
+    /// Returns the overlays whose swarm id starts with `prefix`.
     pub fn by_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a NetworkItem> {
         self.overlays
             .values()
             .filter(move |overlay| overlay.network_id.starts_with(prefix))
     }
 
-    /// `/containers/{id}/json` and elements of `/containers/json`.
+    /// Replaces the ids of local networks in `/containers/{id}/json`, or in an element of `/containers/json`.
     pub fn rewrite_container(&self, container: &mut Value) {
         if let Some(mode) = container.pointer_mut("/HostConfig/NetworkMode")
             && let Some(swarm_id) = mode.as_str().and_then(|mode| self.swarm_id(mode))
         {
-            // Users write the name; so does Docker when it is one of Swarm's own networks.
+            // Show the name: users write it, and Docker shows it for Swarm networks.
             let name = self
                 .overlays
                 .get(swarm_id)
@@ -101,7 +99,7 @@ impl Twins {
         }
     }
 
-    /// An event of the Engine. False: it tells of a twin's own making or removal, which clients know nothing of.
+    /// Rewrites an Engine event. Returns false if clients must not see it, as for the creation or removal of a local network.
     pub fn rewrite_event(&self, event: &mut Value) -> bool {
         if event["Type"] != "network" {
             return true;

@@ -50,9 +50,9 @@ struct Mount {
     r#type: String,
 }
 
-/// The first part of a service's spec that Skep does not have yet.
+/// Returns the first unsupported feature in a service's spec.
 pub fn of_service(body: &Value) -> Option<&'static str> {
-    // A body that cannot be read is refused later, when the spec is read from it.
+    // An invalid body is rejected later, when the spec is parsed.
     let task = read::<Service>(body.clone()).ok()?.task_template;
     if task.plugin_spec.is_some() || task.runtime == "plugin" {
         return Some("a plugin service");
@@ -82,7 +82,7 @@ pub fn of_service(body: &Value) -> Option<&'static str> {
     }
 }
 
-/// Whether the tasks are to be neither containers nor plugins.
+/// Whether the runtime is neither `container` nor `plugin`.
 pub fn has_unknown_runtime(body: &Value) -> bool {
     let runtime = read::<Service>(body.clone()).map(|service| service.task_template.runtime);
     runtime.is_ok_and(|runtime| !matches!(runtime.as_str(), "" | "container" | "plugin"))
@@ -118,7 +118,7 @@ struct Ca {
     key: String,
 }
 
-/// The first part of the swarm's spec that Skep does not have yet.
+/// Returns the first unsupported feature in the swarm's spec.
 pub fn of_swarm(spec: &Value) -> Option<&'static str> {
     let ca = read::<Swarm>(spec.clone()).ok()?.ca;
     if !ca.external.is_empty() {
@@ -130,7 +130,7 @@ pub fn of_swarm(spec: &Value) -> Option<&'static str> {
     }
 }
 
-/// The first part of a network's spec that Skep does not have yet.
+/// Returns the first unsupported feature in a network's spec.
 pub fn of_network(spec: &NetworkSpec) -> Option<&'static str> {
     if spec.config_only {
         Some("a configuration network in the swarm")
@@ -147,7 +147,7 @@ struct Secret {
     driver: Option<Value>,
 }
 
-/// Whether an external driver is to keep the secret.
+/// Whether the secret is to be stored by an external driver.
 pub fn has_secret_driver(body: &Value) -> bool {
     read::<Secret>(body.clone()).is_ok_and(|secret| secret.driver.is_some())
 }

@@ -3,11 +3,11 @@
 
 use std::fmt;
 
-/// Oldest version that is answered. Docker has raised its own floor over the years and broke tools by it.
+/// The oldest accepted version. Docker has raised its own minimum over the years, which broke tools.
 pub const OLDEST: ApiVersion = ApiVersion::v1(24);
-/// Newest version whose bodies are known here.
+/// The newest version whose bodies Skep knows.
 pub const NEWEST: ApiVersion = ApiVersion::v1(53);
-/// What is advertised at least: docker CLI 29.0 to 29.2 refuses servers that say less.
+/// The lowest version to advertise. The docker CLI 29.0 to 29.2 rejects servers that advertise less.
 pub const ADVERTISED_AT_LEAST: ApiVersion = ApiVersion::v1(44);
 
 /// `major.minor`.
@@ -22,7 +22,7 @@ impl ApiVersion {
         ApiVersion { major: 1, minor }
     }
 
-    /// Reads `1.41`.
+    /// Parses a version such as `1.41`.
     pub fn parse(text: &str) -> Option<ApiVersion> {
         let (major, minor) = text.split_once('.')?;
         Some(ApiVersion {
@@ -49,7 +49,7 @@ pub enum OutOfRange {
     TooNew(ApiVersion),
 }
 
-/// Takes the `/vX.Y` prefix off a path. A first segment that only looks like one is left alone.
+/// Splits the `/vX.Y` prefix off a path. A first segment that is not a valid version stays in the path.
 pub fn split(path: &str) -> Result<(Option<ApiVersion>, &str), OutOfRange> {
     let Some(rest) = path.strip_prefix("/v") else {
         return Ok((None, path));
@@ -68,7 +68,7 @@ pub fn split(path: &str) -> Result<(Option<ApiVersion>, &str), OutOfRange> {
     Ok((Some(version), if tail.is_empty() { "/" } else { tail }))
 }
 
-/// What `/_ping` and `/version` say, given what the Engine can (`None`: not known).
+/// The version that `/_ping` and `/version` report, given the Engine's newest version, if known.
 pub fn advertised(engine: Option<ApiVersion>) -> ApiVersion {
     match engine {
         Some(engine) => NEWEST.min(engine).max(ADVERTISED_AT_LEAST),
@@ -76,7 +76,7 @@ pub fn advertised(engine: Option<ApiVersion>) -> ApiVersion {
     }
 }
 
-/// The version to ask the Engine with when a client used `version`.
+/// The version to use with the Engine for a client that used `version`.
 pub fn for_engine(version: ApiVersion, oldest: ApiVersion, newest: ApiVersion) -> ApiVersion {
     version.min(newest).max(oldest.min(newest))
 }

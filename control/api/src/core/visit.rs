@@ -9,17 +9,17 @@ use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use super::change::Event;
 
-/// As many digits as `docker ps` shows. Shorter ones could be a container's name, such as `cafe`, which scripts stop on every host.
+/// The id length that `docker ps` shows. A shorter hex string, such as `cafe`, could be the name of a container that scripts stop on every host.
 const ID_DIGITS: usize = 12;
-/// Of the ids of tasks and nodes.
+/// The length of task and node ids.
 const SWARM_ID: usize = 25;
 
-/// Whether it is an id of a container, whole or as `docker ps` shows it.
+/// Whether `reference` is a container id, either full or as `docker ps` shows it.
 pub fn is_container_id(reference: &str) -> bool {
     reference.len() >= ID_DIGITS && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether it has the form `service.slot` or `service.node`, with or without the task's id behind it.
+/// Whether `reference` has the form `service.slot` or `service.node`, optionally followed by the task's id.
 pub fn is_task_name(reference: &str) -> bool {
     let mut parts = reference.split('.').skip(1);
     let is_place = |place: &str| {
@@ -43,7 +43,7 @@ pub fn container_of(task: &Task) -> &str {
     container.map_or("", |container| &container.container_id)
 }
 
-/// The task whose container is meant. Of several in one place it is the newest that runs, else the newest.
+/// Finds the task whose container `reference` names. Among several in one slot, prefers the newest running task, then the newest.
 pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
     let mut tasks = state.tasks.values();
     if is_container_id(reference) {
@@ -59,10 +59,10 @@ pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<T
     })
 }
 
-/// The task that `skep forward` leads to: that of a name or id, or one of a service that runs, if possible on the node that was asked.
+/// Finds the task that `skep forward` connects to. `reference` names a task, a container or a service. For a service, picks a running task, preferably on this node.
 ///
 /// # Errors
-/// Why there is none, for users.
+/// There is no such running task. The message is shown to users.
 pub fn forwarded<'a>(
     state: &'a ClusterState,
     reference: &str,
@@ -78,14 +78,14 @@ pub fn forwarded<'a>(
         return Some(task).filter(runs).ok_or_else(stopped);
     };
     let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
-    // The same one each time, as long as it runs.
+    // Deterministic, so the same task is chosen for as long as it runs.
     let best = tasks
         .filter(runs)
         .min_by_key(|task| (!is_wanted(task), task.node_id != own_id, task.slot, &task.id));
     best.ok_or_else(|| format!("service {reference} has no task that runs: skep explain {reference}"))
 }
 
-/// The same among a node's own tasks: the name of its container.
+/// Resolves `reference` among this node's own tasks, and returns the container's name.
 pub fn own_name(items: &Items, node_id: &str, reference: &str) -> Option<String> {
     let tasks = items.tasks.values().filter(|task| {
         let place = task.place(node_id);
@@ -100,7 +100,7 @@ pub fn own_name(items: &Items, node_id: &str, reference: &str) -> Option<String>
     found.map(|task| task.name(node_id))
 }
 
-/// Whether a request about a container is answered for clients on other nodes. `action`: what stands behind the container's id.
+/// Whether clients on other nodes may make this container request. `action` is the path after the container's id.
 pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     matches!(
         (method, action),
@@ -115,7 +115,7 @@ pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     )
 }
 
-/// Whether a node answers a manager's request that is about no container: what it says of itself, and its volumes.
+/// Whether a manager may make this request about the node itself or its volumes.
 pub fn is_of_node(method: &str, path: &[&str]) -> bool {
     matches!(
         (method, path),
@@ -129,7 +129,7 @@ pub fn is_of_node(method: &str, path: &[&str]) -> bool {
     )
 }
 
-/// Why any other request is refused.
+/// The error message for any other request.
 pub fn refusal(method: &str, task: &str, node: &str) -> String {
     let reason = match method {
         "DELETE" => {
@@ -140,20 +140,20 @@ pub fn refusal(method: &str, task: &str, node: &str) -> String {
     format!("{task} is a task on node {node}: {reason}")
 }
 
-/// One use of a container from another node.
+/// One access to a container from another node.
 pub struct Access {
     pub container_id: String,
     /// The task's name.
     pub name: String,
-    /// Where the container is.
+    /// The container's node.
     pub node: String,
-    /// The manager that was asked.
+    /// The manager that received the request.
     pub from: String,
-    /// Of the user who asked it, if known.
+    /// The uid of the requesting user, if known.
     pub uid: Option<u32>,
     /// Last part of the request's path.
     pub request: String,
-    /// What is run there; empty if nothing is.
+    /// The command to run, or empty.
     pub command: String,
 }
 

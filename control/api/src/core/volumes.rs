@@ -1,5 +1,4 @@
-//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use the volume on that node,
-//! its copy, its last backup, and why it cannot be moved. Also builds the `docker events` entry for the removal of a volume on another node.
+//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use the volume on that node, its standby, its last backup, and why it cannot be moved. Also builds the `docker events` entry for the removal of a volume on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +74,7 @@ pub fn rows(
     all.iter().map(row).collect()
 }
 
-/// The volume's copy on another node, or why it has none. Times are in seconds.
+/// The volume's standby on another node, or why it has none. Times are in seconds.
 fn copy(state: &ClusterState, group: &ConsistencyGroup) -> ReplicationInfo {
     let reason = group
         .settings
@@ -128,7 +127,7 @@ fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> B
     users.map(|task| task.service.name.as_str()).collect()
 }
 
-/// What the manager that was asked tells of it; the volume's node has the Engine's own event. `uid`: of the user who asked, if known.
+/// The event that the manager emits when it removes a volume on another node. That node has the Engine's own event. `uid` is the requesting user's, if known.
 pub fn removal(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
     let mut attributes = BTreeMap::from([
         ("node".to_string(), node_name(node).to_string()),

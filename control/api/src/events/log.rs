@@ -11,7 +11,7 @@ use crate::core::change::Event;
 /// Events kept for `since`; as many as moby keeps.
 pub(super) const HISTORY: usize = 256;
 
-/// The times a client asked for.
+/// The time range that a client requested.
 #[derive(Clone, Copy)]
 pub(super) struct Span {
     pub(super) since: Option<Timestamp>,
@@ -38,7 +38,7 @@ impl EventLog {
         }
     }
 
-    /// Later events, and those of the past if the client named a time. None is in both, none in neither.
+    /// Subscribes to new events. Also returns past events if the client gave a time. No event is duplicated or lost between the two.
     pub(super) fn follow(&self, span: Span) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let past = self.past.lock();
         let wants_past = span.since.is_some() || span.until.is_some();

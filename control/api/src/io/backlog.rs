@@ -1,5 +1,4 @@
-//! Closes a listening socket without losing the clients that wait in its backlog. A plain close would reset their connections, and the
-//! clients would get an empty answer.
+//! Closes a listening socket without losing the clients that wait in its backlog. A plain close would reset their connections, and the clients would get an empty response.
 
 use std::io;
 use std::net::Shutdown;

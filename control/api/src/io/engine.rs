@@ -1,5 +1,4 @@
-//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer")
-//! and the size limit for answers. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool. With a new connection for each
 //! request, Skep also notices a restart of the Engine at once.
@@ -27,14 +26,13 @@ use crate::daemon::ApiError;
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// When Skep gives up a question that it asks for a client. A busy Engine may be very slow, and its own clients would wait, too; this
-/// limit only ends requests whose clients have left. Passed-on requests have no limit.
+/// The timeout for requests that Skep makes on behalf of a client. A busy Engine may be very slow, and its own clients would wait too, so this only ends requests whose clients have left. Forwarded requests have no timeout.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(600);
-/// After this an Engine is asked for its version again: it may have been upgraded.
+/// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_AGE: Duration = Duration::from_secs(30);
-/// How long a request waits for that new answer before it goes on with the last one.
+/// How long a request waits for a refresh of the version before it uses the cached one.
 const VERSION_WAIT: Duration = Duration::from_millis(500);
-/// Bytes of an answer that is read whole.
+/// The max size of a buffered response, in bytes.
 const ANSWER_LIMIT: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +56,7 @@ pub enum EngineError {
     Json { path: String, source: serde_json::Error },
 }
 
-/// API versions that the Engine speaks.
+/// The API versions that the Engine supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EngineRange {
     pub oldest: ApiVersion,
@@ -67,9 +65,9 @@ pub struct EngineRange {
 
 #[derive(Clone, Copy, Default)]
 struct Known {
-    /// When the Engine was last asked; none after it could not be reached.
+    /// When the version was last requested. `None` after a failed connection.
     asked: Option<Instant>,
-    /// Its last answer.
+    /// The last result.
     range: Option<EngineRange>,
 }
 
@@ -87,7 +85,7 @@ impl Engine {
         }
     }
 
-    /// Sends a request and answers the head; the body streams. An upgrade is left to the caller.
+    /// Sends a request, and returns once the response head has arrived. The caller handles an upgrade.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
         let stream = self.connect().await?;
         speak(stream, request).await.map_err(EngineError::Http)
@@ -105,7 +103,7 @@ impl Engine {
         }
     }
 
-    /// Asks a question of ours, with or without a JSON body, and reads the whole answer.
+    /// Sends one of Skep's own requests, with an optional JSON body, and reads the whole response.
     pub async fn ask(
         &self,
         method: Method,
@@ -138,7 +136,7 @@ impl Engine {
             })?
     }
 
-    /// GET with a JSON answer.
+    /// Sends a GET request, and parses the response as JSON.
     pub async fn get(&self, path: &str) -> Result<(StatusCode, Value), EngineError> {
         let (status, bytes) = self.ask(Method::GET, path, None).await?;
         let value = serde_json::from_slice(&bytes).map_err(|source| EngineError::Json {
@@ -148,7 +146,7 @@ impl Engine {
         Ok((status, value))
     }
 
-    /// What the Engine says of the container that a client named, by name or id, and with which status.
+    /// Inspects a container by client-supplied name or id. Returns the Engine's status and body.
     pub async fn container(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
         // The Engine itself shows names with a slash in front (moby daemon/names.go).
         let name = reference.strip_prefix('/').unwrap_or(reference);
@@ -158,7 +156,7 @@ impl Engine {
         }
     }
 
-    /// What the Engine says of the network that a client named, by name or id, and with which status.
+    /// Inspects a network by client-supplied name or id. Returns the Engine's status and body.
     pub async fn network(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
         match encode_name(reference) {
             Some(name) => self.get(&format!("/networks/{name}")).await,
@@ -166,13 +164,12 @@ impl Engine {
         }
     }
 
-    /// The versions that the Engine spoke when it was last asked. Never waits.
+    /// The Engine's cached version range. Never waits.
     pub fn last_range(&self) -> Option<EngineRange> {
         self.known.lock().range
     }
 
-    /// The versions that the Engine speaks. Only an Engine that has never answered is waited for. An old answer is renewed in the
-    /// background.
+    /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed in the background.
     pub async fn range(&self) -> Result<EngineRange, EngineError> {
         let Known { asked, range } = *self.known.lock();
         let Some(range) = range else {
@@ -193,7 +190,7 @@ impl Engine {
     async fn ask_range(&self) -> Result<EngineRange, EngineError> {
         let (_, version) = self.get("/version").await?;
         let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
-        // An Engine without these fields would be older than any that runs.
+        // An Engine without these fields would be older than any in use.
         let newest = read("ApiVersion").unwrap_or(ApiVersion::v1(24));
         let oldest = read("MinAPIVersion").unwrap_or(newest);
         let range = EngineRange { oldest, newest };
@@ -205,12 +202,12 @@ impl Engine {
     }
 }
 
-/// What the Engine answers when it has no such object.
+/// The Engine's response for an object that does not exist.
 fn unknown(message: String) -> (StatusCode, Value) {
     (StatusCode::NOT_FOUND, json!({"message": message}))
 }
 
-/// Reads a whole answer of the Engine; more than 64 MiB is an error.
+/// Reads a whole response from the Engine. More than 64 MiB is an error.
 pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
     read_at_most(body, path, ANSWER_LIMIT).await
 }
@@ -234,7 +231,7 @@ async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<By
     Ok(collected.to_bytes())
 }
 
-/// Reads a whole answer of the Engine as JSON. An answer that is not JSON gives the status 502.
+/// Reads a whole response from the Engine as JSON. Fails with status 502 if it is not JSON.
 pub async fn json_of<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
     serde_json::from_slice(&read(body, path).await?).map_err(|error| {
         let text = format!("the Docker Engine's answer is not JSON: {error}");

@@ -1,5 +1,4 @@
-//! Keeps a connection open for a moment after the API has refused its request. A client that is still sending can then read the error.
-//! Closing before the whole body is read would reset the connection, and the client might never see the answer.
+//! Keeps a connection open for a moment after the API has refused its request. A client that is still sending can then read the error. Closing before the whole body is read would reset the connection, and the client might never see the response.
 
 use std::io;
 use std::pin::Pin;
@@ -11,16 +10,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// What comes so long after the answer is read and forgotten.
+/// How long input is read and discarded after the response.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Set by who answered: the last answer was a refusal, which need not have waited for the request's body.
+/// Set by the handler if the last response was an error, which may have been sent before the request body was read.
 pub type Refused = Arc<AtomicBool>;
 
 pub struct Lingering<S> {
     stream: S,
     refused: Refused,
-    /// Runs once this side has said everything.
+    /// Starts when the write half is shut down.
     until: Option<Pin<Box<Sleep>>>,
 }
 
@@ -82,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Lingering<S> {
             }
             let mut rest = ReadBuf::new(&mut bytes);
             let read = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut rest));
-            // The client has gone, or has read the answer and closed.
+            // The client has disconnected, possibly after reading the response.
             if read.is_err() || rest.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }

@@ -16,26 +16,25 @@ use crate::core::log::Rewriter;
 use crate::core::query::Query;
 use crate::events::now;
 
-/// Before a log that ended or broke off is read again. It doubles while nothing comes of it.
+/// The delay before reopening a log that ended or broke off. It doubles while no lines arrive.
 const PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// An agent that was restarted is back by then: its logs go on, and nothing needs to be said.
+/// Shorter outages are not reported to the client. A restarted agent is back within this time.
 const HICCUP: Duration = Duration::from_secs(5);
 
-/// What there is to do about a task's log.
+/// What to do next with a task's log.
 #[derive(Debug, PartialEq)]
 enum Next {
     Read,
-    /// It has no log yet.
+    /// The task has no log yet.
     Wait,
-    /// Its node is down, and may come back.
+    /// The task's node is down, and may come back.
     Away,
     /// Nothing more will come.
     End,
 }
 
-/// Before a container was started the Engine ends its log at once instead of waiting for it. What a task said that has ended
-/// on a node that is down is given up.
+/// Waits until the container has started, because before that the Engine ends the log at once. Gives up on the log of an ended task whose node is down.
 fn next(state: &ClusterState, task: &Task) -> Next {
     let (is_there, is_over) = (task.status.container.is_some(), has_ended(task));
     let has_begun = is_over || task.status.state() >= TaskState::Starting;
@@ -53,16 +52,15 @@ struct Follower {
     task_id: String,
     query: Query,
     log: Option<Rewriter>,
-    /// When the stream began that is read now.
+    /// When the current stream was opened.
     opened: Option<Instant>,
-    /// Since when the log cannot be read.
+    /// When the log became unreadable.
     outage: Option<Instant>,
-    /// The client was told of the outage.
     is_told: bool,
 }
 
 impl Follower {
-    /// `is_old`: the task ran before the client came. Of others it gets all lines, however few of the past it wants.
+    /// `is_old`: the task was running before the request. `tail` applies only to such tasks; newer ones are read in full.
     fn new(gather: Arc<Gather>, task_id: String, is_old: bool) -> Follower {
         let mut query = gather.query.clone();
         query.set("timestamps", "1".to_string());
@@ -80,7 +78,7 @@ impl Follower {
         }
     }
 
-    /// Until the log was read to its end after the task had ended.
+    /// Runs until the task has ended and its log has been read to the end.
     async fn run(mut self) {
         let mut pause = PAUSE;
         while let Some(task) = self.task_to_read().await {
@@ -100,7 +98,7 @@ impl Follower {
         }
     }
 
-    /// Whether the last stream had lines, or lasted. The next one begins behind it.
+    /// Moves the query past the last stream. Returns whether that stream had lines or stayed open for a while.
     fn has_gone_on(&mut self) -> bool {
         let has_lasted = self.opened.take().is_some_and(|at| at.elapsed() > HICCUP);
         let Some(since) = self.log.as_mut().and_then(Rewriter::resume) else {
@@ -118,7 +116,7 @@ impl Follower {
         let log = self.log.get_or_insert_with(|| {
             let mut log = Rewriter::new(self.gather.style(task, true));
             if self.query.get("tail").parse::<u64>().is_ok() {
-                // The client does not want all that was before, also if the log breaks off before its first line.
+                // The client wants only the tail, even if the stream breaks before its first line.
                 log.begin(now());
             }
             log
@@ -126,7 +124,7 @@ impl Follower {
         self.gather.copy(&mut source, log).await
     }
 
-    /// Tells the client once that it misses something.
+    /// Notifies the client, once per outage, that lines are missing.
     async fn miss(&mut self, task: &Task, error: &LogError, is_final: bool) {
         let since = *self.outage.get_or_insert_with(Instant::now);
         if !self.is_told && (is_final || since.elapsed() > HICCUP) {
@@ -161,12 +159,12 @@ impl Follower {
         let mut states = self.gather.manager.state();
         let is_over = |task: &Arc<Task>| has_ended(task);
         let ended = states.wait_for(|state| state.tasks.get(&self.task_id).is_none_or(is_over));
-        // Whichever came first, the log is looked at again.
+        // The log is checked again in either case.
         drop(tokio::time::timeout(limit, ended).await);
     }
 }
 
-/// The node and its log are there, but not within reach.
+/// Whether the log still exists and is only unreachable for now.
 fn will_pass(error: &LogError) -> bool {
     match error {
         LogError::NodeAway(_) | LogError::Broken(_) | LogError::NoLeader => true,
@@ -174,7 +172,7 @@ fn will_pass(error: &LogError) -> bool {
     }
 }
 
-/// This manager ends before the logs do.
+/// The manager stopped before the logs ended.
 pub(super) struct Stopped;
 
 /// Follows the logs of all selected tasks, and of tasks that start later.

@@ -17,7 +17,7 @@ use crate::answer::BoxError;
 use crate::core::log::{Rewriter, STDERR, SYSTEM_ERROR, Style, details};
 use crate::core::query::Query;
 
-/// Whose logs.
+/// Selects the tasks whose logs are read.
 pub enum Selector {
     Service(String),
     Task(String),
@@ -35,13 +35,13 @@ impl Selector {
     }
 }
 
-/// What a client asked for, and where its bytes go.
+/// A client's log request, and the channel for the response body.
 pub struct Gather {
     pub api: Arc<Api>,
     pub manager: Arc<Manager>,
     pub own_node: String,
     pub selector: Selector,
-    /// Of the Engine's `/containers/{id}/logs`.
+    /// The query for the Engine's `/containers/{id}/logs`.
     pub query: Query,
     pub details: bool,
     pub timestamps: bool,
@@ -51,14 +51,14 @@ pub struct Gather {
 }
 
 impl Gather {
-    /// What there is now. A log that cannot be read is named at the end.
+    /// Reads the logs once, without following. Unreadable logs are reported at the end.
     pub(super) async fn read_all(self: &Arc<Self>) {
         let state = self.manager.state().borrow().clone();
         let is_one = matches!(self.selector, Selector::Task(_));
         let mut failures = BTreeSet::new();
         let mut logs = JoinSet::new();
         for task in self.selector.tasks(&state) {
-            // Swarm leaves out what does not run yet.
+            // Swarm omits tasks that are not running yet.
             let has_log =
                 task.status.container.is_some() && (is_one || task.status.state() >= TaskState::Running);
             if !task.node_id.is_empty() && has_log {
@@ -83,7 +83,7 @@ impl Gather {
         self.copy(&mut source, &mut log).await
     }
 
-    /// The task's log as its Engine answers `query`.
+    /// Opens the task's log on its Engine, with `query`.
     pub(super) async fn open(&self, task: &Task, query: &Query) -> Result<Source, LogError> {
         let container = task.status.container.as_ref();
         let container = container.map_or("", |status| &status.container_id);
@@ -95,7 +95,7 @@ impl Gather {
         Ok(Source::There(pieces))
     }
 
-    /// Hands everything on until the source ends.
+    /// Forwards the log to the client until the source ends.
     pub(super) async fn copy(&self, source: &mut Source, log: &mut Rewriter) -> Result<(), LogError> {
         while let Some(piece) = source.next().await {
             self.say(log.take(&piece?)).await;
@@ -109,7 +109,7 @@ impl Gather {
         Ok(())
     }
 
-    /// `timed`: the Engine was asked for times.
+    /// `timed`: timestamps were requested from the Engine.
     pub(super) fn style(&self, task: &Task, timed: bool) -> Style {
         Style {
             details: if self.details { details(task) } else { Vec::new() },
@@ -119,7 +119,7 @@ impl Gather {
         }
     }
 
-    /// Tells who follows what is missing. The other logs go on, so it cannot wait for the end.
+    /// Sends a following client a notice that a log is missing. The other logs continue, so the notice cannot wait for the end.
     pub(super) async fn say_missing(&self, task: &Task, error: &LogError) {
         let mut notice = Vec::new();
         let text = format!("{}\n", incomplete(&[error.to_string()]));
@@ -128,8 +128,7 @@ impl Gather {
         self.say(notice).await;
     }
 
-    /// As Swarm ends a stream that lacks something (swarmkit manager/logbroker/subscription.go Err, moby
-    /// daemon/server/httputils/logstream). The CLI prints what came before and fails with this.
+    /// Ends an incomplete stream as Swarm does (swarmkit manager/logbroker/subscription.go Err, moby daemon/server/httputils/logstream). The CLI prints the earlier lines, then fails with this error.
     pub(super) async fn say_incomplete(&self, reasons: Vec<String>) {
         let text = format!(
             "Error grabbing logs: rpc error: code = Unknown desc = {}\n",

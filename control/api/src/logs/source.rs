@@ -23,7 +23,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The log of a container of this node's Engine.
+    /// Opens the log of a container on this node's Engine.
     pub async fn here(engine: &Engine, container_id: &str, query: &str) -> Result<Source, LogError> {
         let unreadable = |error: &dyn std::error::Error| LogError::Unreadable(error.to_string());
         let path = format!("/containers/{}/logs?{query}", encode(container_id));
@@ -34,7 +34,7 @@ impl Source {
         let response = engine.send(request).await.map_err(|error| unreadable(&error))?;
         match response.status() {
             StatusCode::OK => Ok(Source::Here(response.into_body())),
-            // Of one that is being removed the Engine says that it is in conflict.
+            // The Engine reports a conflict for a container that is being removed.
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(Source::Nothing),
             status => {
                 let body = read(response.into_body(), &path).await.unwrap_or_default();
@@ -45,7 +45,7 @@ impl Source {
         }
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Option<Result<Vec<u8>, LogError>> {
         match self {
             Source::Nothing => None,
@@ -58,8 +58,7 @@ impl Source {
     }
 }
 
-/// The log of a container of the Engine on `socket`, for a manager elsewhere: each piece as the Engine sent it. `send`
-/// says whether more is wanted.
+/// Streams the log of a container on the Engine at `socket`, for a remote manager. Passes the bytes to `send` unchanged, and stops when `send` returns false.
 pub async fn container_log<F>(
     socket: &Path,
     container_id: &str,

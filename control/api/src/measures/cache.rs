@@ -11,24 +11,24 @@ use tokio::time::{Instant, sleep};
 
 use crate::answer::Body;
 
-/// How long a connection waits for the next question.
+/// How long an unused connection stays open.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// By node id. A node that did not answer is absent.
+/// Resource usage by node id. Nodes that did not respond are absent.
 pub type All = Arc<BTreeMap<String, Measure>>;
 
-/// The last answers, when they came, and the connections they came by.
+/// The latest responses with their time of arrival, and the idle connections to the nodes.
 #[derive(Default)]
 pub struct Measures {
     pub(super) last: Mutex<Option<(Instant, All)>>,
     idle: Arc<parking_lot::Mutex<Idle>>,
 }
 
-/// Connections that wait for the next question, by node id, each with the time of the last one.
+/// Idle connections by node id, each with the time of its last use.
 #[derive(Default)]
 struct Idle {
     connections: BTreeMap<String, (Instant, SendRequest<Body>)>,
-    /// Somebody closes those that wait too long.
+    /// Whether the task that closes expired connections is running.
     is_watched: bool,
 }
 
@@ -50,7 +50,7 @@ impl Measures {
     }
 }
 
-/// Ends with the last connection.
+/// Closes expired connections. Returns when none are left.
 async fn close(idle: Arc<parking_lot::Mutex<Idle>>) {
     loop {
         sleep(IDLE / 4).await;

@@ -19,7 +19,7 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
     let mut body: Value = parse_json(&bytes)?;
     container::spell_connect(&mut body);
     let target = containers::overlay_of(api, reference).await?;
-    // The Engine says what is wrong with a malformed body.
+    // Let the Engine report a malformed body.
     let Some(target) = target.filter(|_| container::is_connect_body(&body)) else {
         return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
     };
@@ -50,13 +50,13 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
     if default_route::is_local(api, None, &container["NetworkSettings"]["Networks"]).await? {
         default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
-    // The new attachment comes first: without any, the node would remove the twin that the container's `NetworkMode` names.
+    // Create the new attachment first. Without any, the node would remove the local network that the container's `NetworkMode` names.
     let names = container::names(&own, &container["Config"]);
     let mut granted = containers::attach(api, wish.clone(), &names).await;
     if is_attached {
         leave(api, &target, &container_id).await?;
         if granted.is_err() {
-            // The old attachment may have had the wished address, or the last free one.
+            // The old attachment may have had the requested address, or the last free one.
             granted = containers::attach(api, wish, &names).await;
         }
     }
@@ -69,15 +69,14 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
     finish(api, response, &attachment, &container_id).await
 }
 
-/// Takes from a container that does not run what it was given on an overlay. Docker does so when it is connected again; of a
-/// twin, which is no network of Swarm's to it, the Engine would keep what it was told first.
+/// Detaches a stopped container from an overlay before it is reconnected. Docker does that itself for Swarm networks. For a local network, the Engine would keep the first endpoint settings.
 async fn leave(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = twins(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");
         let body = json!({"Container": container_id});
         let (status, answer) = api.engine.ask(Method::POST, &path, Some(&body)).await?;
         if !status.is_success() {
-            // It knows of no connection, so none is in the way.
+            // The Engine has no such connection, so nothing can conflict.
             let answer = String::from_utf8_lossy(&answer);
             tracing::debug!(%status, %answer, "disconnecting a container before it is connected again");
         }

@@ -22,7 +22,7 @@ pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> A
         verbose: bool_value(query, "verbose")?,
         status: call.version.is_none_or(|version| version >= STATUS),
     };
-    // By name it is the Engine's own, unless the client means what a service would have.
+    // A name refers to the Engine's own network, unless the client asks for the swarm scope.
     if let Some(network) = predefined(reference)
         && (query.get("scope") == "swarm" || network.id == reference)
     {
@@ -32,7 +32,7 @@ pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> A
     let is_ours = matches!(query.get("scope"), "" | "swarm");
     match surely(&twins, reference) {
         Some(overlay) if is_ours => return ok(&inspect_overlay(api, &twins, overlay, shown).await?),
-        // The Engine would show its twin.
+        // The Engine would show the local network.
         Some(_) => {
             let message = format!("network {reference} not found");
             return Err(fail(StatusCode::NOT_FOUND, message));
@@ -55,7 +55,7 @@ pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> A
 /// First version with `Status`.
 const STATUS: ApiVersion = ApiVersion::v1(52);
 
-/// What a client wants to know of a network beside its record.
+/// The optional parts of an inspect response.
 #[derive(Clone, Copy)]
 struct Shown {
     verbose: bool,
@@ -81,7 +81,7 @@ async fn inspect_overlay(
     Ok(answer)
 }
 
-/// With the containers of this node, which the Engine knows by the twin. Without them while the Engine is down.
+/// Describes the overlay with this node's containers, which the Engine lists on the local network. Omits them while the Engine is down.
 async fn with_containers(api: &Api, twins: &Twins, overlay: &NetworkItem) -> Result<Value, ApiError> {
     let Some(engine_id) = twins.engine_id(&overlay.network_id) else {
         return Ok(describe(overlay, None));
@@ -90,7 +90,7 @@ async fn with_containers(api: &Api, twins: &Twins, overlay: &NetworkItem) -> Res
         Ok((StatusCode::OK, twin)) => Ok(describe(overlay, Some(&twin["Containers"]))),
         Ok(_) => Ok(describe(overlay, None)),
         Err(error) => {
-            tracing::debug!(error = %chain(&error), "inspecting a twin network");
+            tracing::debug!(error = %chain(&error), "inspecting a local network");
             Ok(describe(overlay, None))
         }
     }

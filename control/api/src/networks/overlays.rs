@@ -1,5 +1,4 @@
-//! Finds a swarm network by name or id, together with its *twin*, the local Docker network that represents it. Checks whether a
-//! network is in use. Also finds the manager that creates new networks.
+//! Finds a swarm network by name or id, together with the local Docker network that represents it. Checks whether a network is in use. Also finds the manager that creates new networks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use crate::core::find;
 use crate::core::twin::Twins;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 
-/// Docker's answer to the scope `swarm` on a node that is in no swarm.
+/// Docker's error for the scope `swarm` on a node that is not in a swarm.
 pub(super) const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
 
-/// The overlays this node knows and their twins: all of the swarm's on a manager, those it hosts on a worker.
+/// The overlays that this node knows, and their local networks. A manager knows all of the swarm's, a worker only those it hosts.
 pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
     let overlays: BTreeMap<String, NetworkItem> = match daemon.membership() {
         Membership::Manager(_, manager) => {
@@ -37,14 +36,14 @@ pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
     Twins::new(daemon.twins(), overlays)
 }
 
-/// The overlay that a reference means for sure: by full id, name, or a part of its twin's id.
+/// Finds an overlay by a reference that cannot mean an Engine network: its full id, its name, or a prefix of its local network's id.
 pub fn surely<'a>(twins: &'a Twins, reference: &str) -> Option<&'a NetworkItem> {
     twins
         .exact(reference)
         .or_else(|| twins.by_engine_prefix(reference))
 }
 
-/// The overlay whose id begins so, once the Engine has said that it knows no such network.
+/// Finds an overlay by id prefix. Call this only after the Engine has reported that it has no such network.
 pub(super) async fn by_prefix(api: &Api, reference: &str) -> Result<Option<NetworkItem>, ApiError> {
     let found: Vec<NetworkItem> = twins(api.daemon.as_ref()).by_prefix(reference).cloned().collect();
     match found.as_slice() {

@@ -18,16 +18,16 @@ use crate::daemon::Membership;
 use crate::io::engine::json_of;
 use crate::pass::{Call, pass_with, stream};
 
-/// How the Engine refuses the scope `local` for a driver of global scope, before it calls the driver.
+/// The Engine's error for the scope `local` with a driver of global scope. It comes before the driver is called.
 const IS_GLOBAL: &str = "cannot downgrade network scope";
 
-/// Whether the network's driver is none of the Engine's own. A configuration network has no driver.
+/// Whether the network's driver is not built into the Engine. A configuration network has no driver.
 pub fn is_asked_for(request: &NetworkSpec) -> bool {
     let built_in = ["bridge", "host", "ipvlan", "macvlan", OVERLAY, ""];
     !request.config_only && !built_in.contains(&request.driver.as_str())
 }
 
-/// Passes the request on to the Engine, and answers in the swarm's place if the network is meant for all nodes.
+/// Forwards the request to the Engine. If the network is meant for all nodes, returns the swarm's error instead.
 pub async fn create(api: &Api, call: Call, body: Vec<u8>, request: &NetworkSpec) -> Answer {
     let membership = api.daemon.membership();
     let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));

@@ -20,8 +20,7 @@ use crate::events::now;
 use crate::io::engine::json_of;
 use crate::pass::{Call, pass_with, stream};
 
-/// Prunes the Engine's networks one by one, so that twins nobody uses at the moment stay, and on a manager the
-/// overlays that nothing uses.
+/// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On a manager, also prunes unused overlays.
 pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
     let filters = filters(query, &["label", "label!", "until"])?;
     let until = until(&filters)?;
@@ -63,7 +62,7 @@ pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
     ok(&json!({"NetworksDeleted": deleted}))
 }
 
-/// What is younger stays. A point in time, or how long ago that is (moby daemon/prune.go getUntilFromPruneFilters).
+/// Parses the `until` filter: a point in time, or a duration before now. Newer networks are kept (moby daemon/prune.go getUntilFromPruneFilters).
 fn until(filters: &Filters) -> Result<Timestamp, ApiError> {
     let text = match filters.get("until") {
         [] => return Ok(Timestamp::MAX),

@@ -1,4 +1,4 @@
-//! A small stub of the Docker Engine. It answers the tests' requests and remembers them.
+//! A small stub of the Docker Engine. It responds to the tests' requests and records them.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -23,11 +23,11 @@ use crate::core::time::seconds;
 
 #[derive(Clone, Default)]
 pub struct EngineStub {
-    /// `METHOD target body`, and on an upgraded connection what came in.
+    /// The requests as `METHOD target body`, and the bytes received on upgraded connections.
     pub asked: Arc<Mutex<Vec<String>>>,
-    /// `(METHOD path-suffix, status, answer)`, looked up before the built-in answers.
+    /// `(METHOD path-suffix, status, body)`. These take precedence over the built-in responses.
     pub answers: Arc<Mutex<Vec<(String, u16, Value)>>>,
-    /// What every container has said, and at which Unix second. Its stream ends behind the last line.
+    /// The log lines of every container, each with its Unix time in seconds. The stream ends after the last line.
     pub log: Arc<Mutex<Vec<(i64, &'static str)>>>,
 }
 
@@ -61,7 +61,7 @@ impl EngineStub {
         self.asked.lock().clone()
     }
 
-    /// The last body that was sent to a path ending so.
+    /// Returns the last body that was sent to a path with this suffix.
     pub fn body_of(&self, what: &str) -> Value {
         let asked = self.asked();
         let line = asked.iter().rev().find(|line| line.contains(what)).unwrap();
@@ -69,7 +69,7 @@ impl EngineStub {
         serde_json::from_str(body).unwrap()
     }
 
-    /// A stream that says one thing and does not end; remembers when its reader leaves.
+    /// Returns a stream that sends one message and never ends. Records when its reader disconnects.
     fn hang(&self) -> Response<Body> {
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         let asked = Arc::clone(&self.asked);
@@ -143,7 +143,7 @@ impl EngineStub {
     }
 }
 
-/// Knows one filter of networks: none of its own has a label.
+/// Supports only the label filter for networks. None of the stub's networks has a label.
 fn built_in(path: &str, label: bool, body: Bytes) -> Response<Body> {
     if path.ends_with("/version") {
         let details = json!({"ApiVersion": "1.41"});
@@ -169,7 +169,7 @@ fn built_in(path: &str, label: bool, body: Bytes) -> Response<Body> {
         );
     }
     if path.ends_with("/logs") {
-        // With `details`: a log without any has an empty first field.
+        // With `details`, a log that has no details has an empty first field.
         return Response::new(full_body(&b"\x01\0\0\0\0\0\0\x07 hello\n"[..]));
     }
     if path.ends_with("/build") {
@@ -190,7 +190,7 @@ fn reply(status: u16, value: &Value) -> Response<Body> {
         .unwrap()
 }
 
-/// Reads to the end of input, then answers in upper case: works only if the end of one direction comes through.
+/// Reads until EOF, then responds in upper case. This works only if a half-close is forwarded.
 async fn echo(upgrade: hyper::upgrade::OnUpgrade, asked: Arc<Mutex<Vec<String>>>) {
     let mut stream = TokioIo::new(upgrade.await.unwrap());
     let mut text = String::new();

@@ -20,7 +20,7 @@ fn service(name: &str) -> Value {
     })
 }
 
-/// A service spec with something set in it.
+/// Returns a service spec with `value` set at `pointer`.
 fn with(pointer: &str, value: Value) -> Value {
     let mut spec = service("x");
     let mut at = &mut spec;
@@ -406,7 +406,7 @@ async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
     assert_eq!(served.call("GET", "/info", None).await.0, 200);
 }
 
-/// The refusal comes before the body was read, and the client reads it when it has sent everything.
+/// The error is sent before the body is read. The client reads the error after it has sent everything.
 #[tokio::test]
 async fn an_early_refusal_is_heard() {
     let served = manager().await;

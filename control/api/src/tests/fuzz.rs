@@ -17,7 +17,7 @@ use crate::is_about_the_swarm;
 /// Later requests of an input are ignored, because each input must be quick.
 const REQUESTS: usize = 8;
 
-/// These must show the state, whatever it holds.
+/// These endpoints must work for any state.
 const LISTS: [&str; 5] = ["/services?status=1", "/tasks", "/nodes", "/swarm", "/skep/cron"];
 
 #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! Tests complete answers, as clients receive them.
+//! Tests complete responses, as clients receive them.
 
 use serde_json::{Value, json};
 

@@ -55,7 +55,7 @@ async fn an_address_comes_and_goes() {
             .unwrap()
             .starts_with("2026-11-24T08:00:00")
     );
-    // By its address, with or without the prefix length, or by id.
+    // The floating IP can be looked up by its address, with or without the prefix length, or by id.
     for reference in ["192.0.2.100", "192.0.2.100%2F24", made["id"].as_str().unwrap()] {
         let path = format!("{ADDRESSES}/{reference}/move");
         let (status, moved) = served.call("POST", &path, Some(json!({"node": "one"}))).await;
@@ -68,7 +68,7 @@ async fn an_address_comes_and_goes() {
     let path = format!("{ADDRESSES}/192.0.2.100");
     assert_eq!(served.call("DELETE", &path, None).await.0, 200);
     assert_eq!(served.get(ADDRESSES).await, json!([]));
-    // Nothing of it went to the Engine.
+    // None of these requests reached the Engine.
     let (status, answer) = served.call("DELETE", &path, None).await;
     assert_eq!(
         (status, message(&answer)),
@@ -145,7 +145,7 @@ async fn who_cannot_write_says_why() {
     );
 }
 
-/// With the stock CLI, as users do it.
+/// Uses the stock CLI, as users do.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn services_ask_for_addresses_by_label() {

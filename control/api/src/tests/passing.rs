@@ -56,7 +56,7 @@ async fn hijacked_streams_end_one_way_first() {
     let mut stream = UnixStream::connect(served.dir.path().join("skep.sock"))
         .await
         .unwrap();
-    // The first bytes of the stream come in one piece with the request.
+    // The first bytes of the stream arrive together with the request.
     let head = "POST /v1.44/exec/abc/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2\r\n\r\n{}early ";
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
@@ -235,7 +235,7 @@ async fn joining_twice_is_an_error_while_the_container_runs_and_else_a_change() 
         assert_eq!(attachments.len(), 1, "{attachments:?}");
         assert_eq!(attachments[0].names, ["box", alias]);
     }
-    // The Engine would keep what it was told first.
+    // The Engine would keep the settings of the first request.
     let left = served
         .engine
         .body_of(&format!("/networks/{}/disconnect", engine_id(&app)));
@@ -341,7 +341,7 @@ async fn events_of_both_are_merged() {
         200,
         json!({"Type": "container", "Action": "start"}),
     );
-    // The log looks at most once a second whether the node is a manager now.
+    // The event log checks at most once a second whether the node has become a manager.
     let seen = async {
         for number in 0.. {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -401,7 +401,7 @@ async fn logs_are_framed_as_swarm_does() {
     );
 }
 
-/// As after a restart of the node's agent or Engine, or when the container was made and not yet started.
+/// This happens after a restart of the node's agent or Engine, or when the container is created but not yet started.
 #[skep_sim_kernel::test]
 async fn a_followed_log_that_ends_before_its_task_goes_on() {
     let served = manager().await;

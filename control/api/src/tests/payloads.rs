@@ -70,7 +70,7 @@ async fn no_service_gets_the_account_that_orders_certificates() {
     );
 }
 
-/// What `docker stack deploy` does each time.
+/// `docker stack deploy` sends such an update every time.
 #[tokio::test]
 async fn only_labels_change() {
     let served = manager().await;

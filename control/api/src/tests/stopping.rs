@@ -1,4 +1,4 @@
-//! Tests that clients get an answer or a refused connection while the agent stops, but never an empty answer.
+//! Tests that clients get a response or a refused connection while the agent stops, but never an empty response.
 
 use std::io::{ErrorKind, Write};
 
@@ -10,7 +10,7 @@ use crate::CUT_OFF;
 
 const PING: &[u8] = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n";
 
-/// Connects without giving the server a turn, so the connection stays in the socket's queue.
+/// Connects without yielding to the server, so the connection stays in the accept queue.
 fn queue(served: &Served, socket: &str, sent: &[u8]) -> std::io::Result<UnixStream> {
     let mut stream = std::os::unix::net::UnixStream::connect(served.dir.path().join(socket))?;
     stream.write_all(sent)?;

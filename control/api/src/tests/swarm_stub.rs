@@ -30,7 +30,7 @@ use crate::daemon::{
 };
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 
-/// 2026-11-24T08:00:00Z and a bit; each entry is a millisecond later.
+/// Shortly after 2026-11-24T08:00:00Z. Each log entry is one millisecond later.
 const START: Timestamp = 1_795_507_200_000_500_000;
 pub const NODE: &str = "node1aaaaaaaaaaaaaaaaaaaa";
 
@@ -45,7 +45,7 @@ pub struct SwarmStub {
 struct Inner {
     state: ClusterState,
     ids: u8,
-    /// If present, this swarm takes the place of `state`.
+    /// If set, this swarm replaces `state`.
     fuzzed: Option<World>,
 }
 
@@ -97,7 +97,7 @@ impl Inner {
         }
     }
 
-    /// What the node would say: each task is where it is meant to be.
+    /// Returns the reports that the node would send: each task has reached its desired state.
     fn reports(&self) -> Vec<TaskReport> {
         let tasks = self.state.tasks.values().filter(|task| task.node_id == NODE);
         let behind = tasks.filter_map(|task| {
@@ -167,7 +167,7 @@ impl SwarmStub {
         self.inner.lock().fuzzed.replace(world)
     }
 
-    /// From now on nobody leads.
+    /// From now on, there is no leader.
     pub fn lose_quorum(&self) {
         self.no_quorum.store(true, Ordering::Relaxed);
     }
@@ -330,7 +330,7 @@ impl Manage for SwarmStub {
 pub struct DaemonStub {
     swarm: Arc<SwarmStub>,
     membership: Mutex<Membership>,
-    /// Calls of the attachment seam, in order.
+    /// The attach and detach calls, in order.
     pub calls: Mutex<Vec<String>>,
 }
 
@@ -366,7 +366,7 @@ impl DaemonStub {
     }
 }
 
-/// The Engine's id of a network's twin in these tests.
+/// Returns the Engine's id of a swarm network's local network in these tests.
 pub fn engine_id(network_id: &str) -> String {
     format!("{:0>64}", format!("e{network_id}"))
 }
@@ -408,7 +408,7 @@ impl NodeDaemon for DaemonStub {
 
     async fn leave(&self, force: bool) -> Result<(), ApiError> {
         self.called(format!("leave {force}"));
-        // As long as a client may go away meanwhile.
+        // Takes long enough for a client to disconnect meanwhile.
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         self.set(Membership::Inactive);
         Ok(())

@@ -10,7 +10,7 @@ use crate::Visit;
 use crate::answer::empty_body;
 use crate::io::engine::read;
 
-/// Asks for container `one`, whatever the path says.
+/// Opens the connection for container `one`, whatever the path says.
 async fn visit(served: &Served, method: &str, path: &str) -> (u16, Value) {
     visit_for(served, "one", method, path).await
 }
@@ -81,7 +81,7 @@ async fn a_node_speaks_of_itself_and_of_nothing_else() {
         .engine
         .answer_with("GET /volumes", 200, json!({"Volumes": []}));
     for (container, path, status) in [
-        // The stub of a node has no pages.
+        // The daemon stub has no such endpoints.
         ("", "/skep/measure", 404),
         ("", "/skep/status", 403),
         ("", "/volumes", 200),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::answer::fail;
 use crate::daemon::ApiError;
 
-/// Commands remembered. After so many newer ones, a client no longer learns the exit code of its own.
+/// After this many newer execs, a client can no longer read the exit code of its own.
 const COMMANDS: usize = 5_000;
 
 #[derive(Default)]

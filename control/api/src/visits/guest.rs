@@ -14,13 +14,13 @@ use crate::core::visit::{Access, is_allowed, is_of_node};
 use crate::daemon::ApiError;
 use crate::events::now;
 
-/// A connection from a manager that sends a request about a container of this node.
+/// A reverse tunnel through which a manager sends requests to this node.
 pub struct Visit {
     pub line: Line,
     pub order: TunnelRequest,
 }
 
-/// Refuses what a manager's connection is not for.
+/// Rejects requests outside the scope for which the manager opened the connection.
 pub async fn check(
     api: &Api,
     order: &TunnelRequest,
@@ -49,7 +49,7 @@ pub async fn check(
 
 async fn of_task(api: &Api, order: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
     let (status, container) = api.engine.container(&order.container_id).await?;
-    // Of one that is gone the Engine says so itself.
+    // The Engine itself reports a missing container.
     if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
         return Err(foreign());
     }
@@ -78,7 +78,7 @@ fn tell(api: &Api, order: &TunnelRequest, name: &str, action: &[&str]) {
         from: from.map_or_else(|| order.manager_id.clone(), |peer| peer.hostname.clone()),
         uid: order.uid,
         request: action.join("/"),
-        // The Engine's own event has it.
+        // The Engine's own event has the command.
         command: String::new(),
     };
     api.events.tell(access.event(now()));

@@ -25,10 +25,9 @@ use crate::io::engine::read_from_node;
 use crate::{Api, visits};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// Nodes asked at a time.
 pub(super) const AT_ONCE: usize = 64;
 
-/// `uid`: the user who asks, if known.
+/// `uid` is the requesting user's, if known.
 pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let client = NodeClient { api, state: &state };
@@ -62,14 +61,14 @@ impl<'a> NodeClient<'a> {
         })
     }
 
-    /// What the node says about all of its Docker volumes, and about the labelled folders that its tasks use.
+    /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks use.
     pub async fn full_inventory(&self, node: &Node, users: &Users<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
         names.extend(users.folders().into_iter().map(str::to_string));
         self.inventory(node, &names).await
     }
 
-    /// What the node says about these volumes.
+    /// Fetches the node's inventory of these volumes.
     pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
         let (name, names) = (node_name(node), names.join(","));
         if node.state() == NodeState::Down {
@@ -88,12 +87,12 @@ impl<'a> NodeClient<'a> {
         let reason = match response {
             Some(InventoryResponse::Inventory(inventory)) => return Ok(inventory),
             Some(InventoryResponse::Error(reason)) => reason,
-            None => "its answer cannot be read".to_string(),
+            None => "its response cannot be read".to_string(),
         };
         Err(fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
     }
 
-    /// As Docker describes it, on each node that has one of this name.
+    /// Returns Docker's description of the volume from each node that has it.
     async fn inspect(&self, name: &str) -> Answer {
         let found = self.locations(name).await?;
         let shown = found.into_iter().map(|(node, mut volume)| {
@@ -103,7 +102,7 @@ impl<'a> NodeClient<'a> {
         ok(&shown.collect::<Vec<_>>())
     }
 
-    /// On the node that `node` names, or on the only one that has it.
+    /// Removes the volume from the node in the query's `node`, or from the only node that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> Answer {
         let records = || skep_orchestrator::volume::local::named(self.state, name);
         let kept = failover::left_behind(self.state)
@@ -183,7 +182,7 @@ impl<'a> NodeClient<'a> {
         Ok(responses)
     }
 
-    /// What the Engines answer, and the names of the nodes that do not. Engines that have no such thing are left out.
+    /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the nodes that did not respond.
     async fn everywhere(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
@@ -210,7 +209,7 @@ impl<'a> NodeClient<'a> {
         (found, silent)
     }
 
-    /// Asks the Engine of a node.
+    /// Sends a request to a node's Engine.
     async fn request(
         &self,
         node: &Node,

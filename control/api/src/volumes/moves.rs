@@ -1,5 +1,4 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves
-//! that the user has confirmed. From then on the leader's planner drives them. `api/core/moves.rs` builds the answers.
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `api/core/moves.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
@@ -105,7 +104,7 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
     Ok(moves::propose(&users, from, &inventory, &wish, targets))
 }
 
-/// The other nodes that answer.
+/// The other nodes that respond.
 async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) -> Vec<Target<'a>> {
     let others = client.state.ready_nodes().filter(|node| node.id != from.id);
     let requests = others.map(|node| async move {

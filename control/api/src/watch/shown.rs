@@ -1,4 +1,4 @@
-//! Holds the newest view of the swarm, which all clients of the web UI share. Also has the task that builds this view.
+//! Holds the newest snapshot of the swarm, which all clients of the dashboard share, and the channel of the task that publishes it.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use crate::core::live::Picture;
 use crate::core::load::Load;
 use crate::core::objects::Objects;
 
-/// What readers are told, each part shared by all of them.
+/// The data sent to readers. All of them share each part.
 #[derive(Clone, Default)]
 pub(super) struct Shown {
-    /// `None`: not drawn yet.
+    /// `None` until the first snapshot is built.
     pub(super) picture: Option<Latest<Picture>>,
     pub(super) load: Latest<Load>,
     pub(super) traffic: Latest<Objects>,
@@ -21,7 +21,7 @@ pub(super) struct Shown {
 
 pub(super) type Sender = Arc<watch::Sender<Shown>>;
 
-/// The task that draws, while there is one.
+/// The publisher task's channel, while that task runs.
 #[derive(Default)]
 pub struct Watch(Mutex<Option<Sender>>);
 
@@ -30,7 +30,7 @@ impl Watch {
         self.0.lock()
     }
 
-    /// Whether the last reader has gone; no new one can come after that.
+    /// If the last reader has gone, clears the slot so that no new reader can subscribe, and returns true.
     pub(super) fn ends(&self, own: &Sender) -> bool {
         let mut slot = self.slot();
         let ends = own.receiver_count() == 0;

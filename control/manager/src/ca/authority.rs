@@ -24,7 +24,7 @@ pub fn node_life(spec: &ClusterSpec) -> Duration {
     }
 }
 
-/// 9999-12-31T23:59:59Z, which says "no end" (RFC 5280, 4.1.2.5).
+/// 9999-12-31T23:59:59Z, which means "no expiry" (RFC 5280, 4.1.2.5).
 const NO_END: i64 = 253_402_300_799;
 
 #[derive(Debug, thiserror::Error)]
@@ -53,11 +53,11 @@ pub struct Authority {
     pub root_key_pem: String,
 }
 
-/// A key that asks for a certificate. Everything else its request asks for (subject, names, CA flag) is ignored.
+/// A certificate signing request. Only its key is used; its subject, names and CA flag are ignored.
 pub struct KeyRequest(CertificateSigningRequestParams);
 
 impl KeyRequest {
-    /// Reads a PEM request and checks that it was made with the key it is for. Fails for keys other than ECDSA P-256.
+    /// Parses a PEM request and verifies its self-signature. Fails for keys other than ECDSA P-256.
     pub fn read(csr_pem: &str) -> Result<KeyRequest, AuthorityError> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem).map_err(AuthorityError::Request)?;
         if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
@@ -66,7 +66,7 @@ impl KeyRequest {
         Ok(KeyRequest(request))
     }
 
-    /// SHA-256 of the public key, as [`skep_model::CertNames::key`] has it.
+    /// SHA-256 of the public key, as in [`skep_swarm::model::CertNames::key`].
     pub fn key(&self) -> Vec<u8> {
         key_digest(&self.0.public_key.subject_public_key_info())
     }
@@ -85,15 +85,14 @@ impl Authority {
         })
     }
 
-    /// The other root's key with this root's signature: a node that trusts only this root verifies by it what the other
-    /// one signed. PEM.
+    /// Signs the other root's key with this root, and returns the certificate as PEM. With it, a node that trusts only this root can verify what the other root signed.
     pub fn cross_sign(&self, other: &Authority) -> Result<String, AuthorityError> {
         let other_key = KeyPair::from_pem(&other.root_key_pem).map_err(AuthorityError::LoadRoot)?;
         let certificate = root_params().signed_by(&other_key, &self.issuer()?);
         Ok(certificate.map_err(AuthorityError::MakeRoot)?.pem())
     }
 
-    /// Signs a key: the certificate says what the caller decided. `now` in Unix seconds. PEM.
+    /// Issues a PEM certificate for the request's key and the given subject. `now` is in Unix seconds.
     pub fn sign(
         &self,
         request: &KeyRequest,
@@ -138,8 +137,7 @@ impl Authority {
     }
 }
 
-/// A certificate for a node as the state of the moment `since` has it, by the root that signs now. During a rotation, the new
-/// root's key follows as the old root signed it. `now` in Unix seconds. PEM.
+/// Issues a PEM certificate for a node, based on the state at `since`, from the current signing root. During a rotation, the new root's cross-signed certificate is appended. `now` is in Unix seconds.
 pub fn certify(
     cluster: &Cluster,
     node: &Node,
@@ -162,7 +160,7 @@ pub fn certify(
     let subject = Subject {
         node_id: node.id.clone(),
         cluster_id: cluster.id.clone(),
-        // Not what its spec asks for: a manager is one until it is out of Raft.
+        // The actual role, not the spec's: a node remains a manager until it has left Raft.
         raft_id: node.raft_id,
         since,
     };
@@ -170,7 +168,7 @@ pub fn certify(
     Ok(format!("{leaf}{chain}"))
 }
 
-/// Unix seconds as a date that a certificate can name.
+/// Converts Unix seconds to a date, clamped to the range of a certificate.
 fn date(unix_s: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(unix_s.clamp(0, NO_END)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
@@ -186,7 +184,7 @@ fn root_params() -> CertificateParams {
     params
 }
 
-/// A fresh key and a request for it: `(key PEM, request PEM)`.
+/// Generates a key and a signing request for it: `(key PEM, request PEM)`.
 pub fn make_request() -> Result<(String, String), AuthorityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::MakeRequest)?;
     let mut params = CertificateParams::default();

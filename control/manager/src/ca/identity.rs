@@ -56,14 +56,14 @@ pub enum IdentityError {
 
 pub(crate) const CERT: &str = "node.crt";
 pub(crate) const ROOT: &str = "root.crt";
-/// Before the checksum at the end of both files. Readers of PEM skip what stands outside of its blocks (RFC 7468, section 2).
+/// Precedes the checksum at the end of both files. PEM parsers skip text outside of blocks (RFC 7468, section 2).
 const SUM_MARK: &str = "\nSHA-256 of what stands above: ";
 const KEY_MARK: &str = "-----BEGIN PRIVATE KEY-----";
-/// What stands in place of the key while managers are locked.
+/// Marks the encrypted key that is stored while managers are locked.
 const LOCKED_MARK: &str = "LOCKED PRIVATE KEY";
 
 impl Identity {
-    /// Reads the names out of the certificate; `None` when it is no node certificate.
+    /// Parses the certificate's subject. Returns `None` if it is not a node certificate.
     pub fn from_pem(cert_pem: String, key_pem: String, root_pem: String) -> Option<Identity> {
         let subject = read_names(&cert_pem)?.subject;
         Some(Identity {
@@ -77,20 +77,19 @@ impl Identity {
         })
     }
 
-    /// The node id of the identity in a directory, also while it is locked.
+    /// The node id of the identity in a directory. Works even while the key is locked.
     pub fn stored_node_id(directory: &Path) -> Result<Option<String>, IdentityError> {
         let names = Identity::stored_names(directory)?;
         Ok(names.map(|names| names.subject.node_id))
     }
 
-    /// What the certificate in a directory says, also while its key is locked.
+    /// The fields of the certificate in a directory. Works even while the key is locked.
     pub fn stored_names(directory: &Path) -> Result<Option<CertNames>, IdentityError> {
         let bundle = read(&directory.join(CERT))?;
         Ok(bundle.and_then(|bundle| read_names(&bundle)))
     }
 
-    /// Reads the identity in a directory; `None` when there is none. `unlock` opens a key that is locked. Fails if the key
-    /// stays locked, or if a file is damaged.
+    /// Loads the identity in a directory, or returns `None` if there is none. `unlock` decrypts a locked key. Fails if the key cannot be unlocked, or if a file is damaged.
     pub fn load(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Identity>, IdentityError> {
         let path = directory.join(CERT);
         let Some(bundle) = read(&path)? else {
@@ -118,8 +117,7 @@ impl Identity {
             .ok_or_else(|| malformed("its names are not a node's"))
     }
 
-    /// Writes the identity (mode 0600), its key locked with `lock` if there is one; after a crash the old or the new one is
-    /// there.
+    /// Writes the identity with mode 0600, and encrypts its key with `lock` if given. A crash leaves either the old or the new identity.
     pub fn store(&self, directory: &Path, lock: Option<&UnlockKey>) -> Result<(), IdentityError> {
         let path = directory.join(CERT);
         let key = match lock {
@@ -135,7 +133,7 @@ impl Identity {
         write(&path, format!("{}{key}", self.cert_pem))
     }
 
-    /// What the certificate says; `None` where it cannot be read, which [`Identity::from_pem`] rules out.
+    /// The certificate's fields. `None` if it cannot be parsed, which [`Identity::from_pem`] rules out.
     pub fn names(&self) -> Option<CertNames> {
         read_names(&self.cert_pem)
     }
@@ -147,7 +145,7 @@ fn read_names(pem: &str) -> Option<CertNames> {
     names(&der)
 }
 
-/// A locked key: nonce and ciphertext in base 64, bound to its certificate.
+/// Encrypts a key, bound to its certificate. The result holds the nonce and ciphertext in base64.
 fn lock_key(lock: &UnlockKey, cert_pem: &str, key_pem: &str) -> Option<String> {
     let nonce: [u8; 24] = rand::random();
     let mut sealed = nonce.to_vec();
@@ -167,8 +165,7 @@ fn sum(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// Writes text with a checksum behind it: a flipped bit in a certificate shows as a failed handshake only, far from its
-/// cause.
+/// Writes text followed by a checksum. Without it, a flipped bit in a certificate would show only as a failed handshake, far from its cause.
 fn write(path: &Path, text: String) -> Result<(), IdentityError> {
     let end = format!("{SUM_MARK}{}\n", sum(&text));
     write_private(path, (text + &end).as_bytes())

@@ -8,20 +8,20 @@ use skep_orchestrator::state::ClusterState;
 
 use super::token;
 
-/// A valid token.
+/// What a valid token grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     pub role: Role,
-    /// Id of the token if it has an end, else empty.
+    /// The id of a limited token. Empty for a permanent one.
     pub join_token: String,
 }
 
-/// What stands in the state for a token that has an end.
+/// The digest that the state stores in place of a limited token.
 pub fn token_digest(text: &str) -> Vec<u8> {
     digest(&SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
-/// The invitation that the presented text is; `None` if it is no valid token of this swarm.
+/// Validates the presented token. Returns `None` if it is not a valid token of this swarm.
 pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<Invitation> {
     let manager = token::same(presented, &cluster.manager_token);
     let worker = token::same(presented, &cluster.worker_token);

@@ -8,10 +8,10 @@ use skep_cipher::Cipher;
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "SWMKEY-1-";
-/// Sets this use of the key apart from any other.
+/// A domain separator for this use of the key.
 const DOMAIN: &[u8] = b"skep manager lock 1";
 
-/// Swarm's text.
+/// The message is Swarm's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key string")]
 pub struct InvalidKey;
@@ -51,12 +51,12 @@ impl UnlockKey {
         format!("{PREFIX}{}", STANDARD_NO_PAD.encode(&*self.0))
     }
 
-    /// Seals `plain` for the place that `place` names. `None`: the cipher refused.
+    /// Encrypts `plain`, bound to the associated data `place`. Returns `None` if encryption fails.
     pub fn seal(&self, place: &[u8], plain: &[u8], nonce: [u8; 24]) -> Option<Vec<u8>> {
         self.cipher().seal(nonce, place, plain)
     }
 
-    /// `None`: another key, another place, or damaged.
+    /// Decrypts `sealed`. Returns `None` if the key or the associated data is wrong, or the data is damaged.
     pub fn open(&self, place: &[u8], sealed: &[u8], nonce: [u8; 24]) -> Option<Zeroizing<Vec<u8>>> {
         self.cipher().open(nonce, place, sealed).map(Zeroizing::new)
     }

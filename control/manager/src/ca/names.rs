@@ -27,7 +27,7 @@ pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
     digest(&SHA256, public_key).as_ref().to_vec()
 }
 
-/// Reads a DER certificate; `None` when it is no node's. Checks no signature: TLS did, or our own file is read.
+/// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature: either TLS did, or the file is this node's own.
 pub fn names(der: &[u8]) -> Option<CertNames> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject();
@@ -48,7 +48,7 @@ pub fn names(der: &[u8]) -> Option<CertNames> {
     })
 }
 
-/// The value of an attribute that stands there once.
+/// The value of an attribute that occurs exactly once.
 fn only<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<String> {
     let value = values.next()?.as_str().ok()?.to_string();
     values.next().is_none().then_some(value)

@@ -6,14 +6,14 @@
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
 use skep_model::Seen;
 
-/// Sets this use of the key apart from any other.
+/// A domain separator for this use of the key.
 const DOMAIN: &[u8] = b"skep seen 1";
 
 fn message(index: u64) -> Vec<u8> {
     [DOMAIN, &index.to_be_bytes()].concat()
 }
 
-/// The state at `index` is committed.
+/// Creates a proof that the log is committed up to `index`.
 pub fn prove(key: &[u8], index: u64) -> Seen {
     let tag = sign(&Key::new(HMAC_SHA256, key), &message(index));
     Seen {
@@ -22,7 +22,7 @@ pub fn prove(key: &[u8], index: u64) -> Seen {
     }
 }
 
-/// False as well for a proof from before the swarm was made anew from one manager's data.
+/// Verifies a proof. Also false for a proof from before the swarm was recreated from one manager's data.
 pub fn holds(key: &[u8], seen: &Seen) -> bool {
     verify(&Key::new(HMAC_SHA256, key), &message(seen.index), &seen.seal).is_ok()
 }

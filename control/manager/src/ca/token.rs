@@ -9,12 +9,12 @@ const DIGEST_LEN: usize = 50;
 const SECRET_LEN: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// Swarm's text.
+/// The message is Swarm's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token")]
 pub struct InvalidToken;
 
-/// SHA-256 of a root certificate as tokens name it: over the PEM text, as swarmkit does.
+/// The SHA-256 of a root certificate as used in tokens. As in swarmkit, it covers the PEM text.
 pub fn root_digest(root_pem: &str) -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes.copy_from_slice(digest(&SHA256, root_pem.as_bytes()).as_ref());
@@ -79,7 +79,7 @@ fn base36(bytes: &[u8], len: usize) -> String {
     text.iter().map(|&b| b as char).collect()
 }
 
-/// `None` for a foreign digit or a number of more than 256 bits.
+/// Returns `None` for an invalid digit or a number of more than 256 bits.
 fn from_base36(text: &str) -> Option<[u8; 32]> {
     let mut number = [0u8; 32];
     for character in text.bytes() {

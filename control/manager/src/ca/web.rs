@@ -1,4 +1,4 @@
-//! Creates the TLS certificate with which managers serve the web UI.
+//! Creates the TLS certificate with which managers serve the dashboard.
 //!
 //! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust that root, and then every
 //! manager could pose as any site. The certificate does not expire, because browsers warn about it anyway. Once the user has accepted
@@ -6,7 +6,7 @@
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 
-/// Certificate and key, in PEM. `names`: DNS names and IP addresses; what is neither is left out.
+/// Returns the certificate and key as PEM. `names` are DNS names and IP addresses; invalid ones are skipped.
 pub fn certificate(names: impl IntoIterator<Item = String>) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();

@@ -1,5 +1,4 @@
-//! Fuzzes node RPC. An input is a list of calls (`samples.rs`). A worker's words pass the real dispatcher. The other handlers need a
-//! running Raft group, so their steps are repeated here. Whatever the worker says, it may change only what is its own.
+//! Fuzzes node RPC. An input is a list of calls (`samples.rs`). A worker's messages pass through the real dispatcher. The other handlers need a running Raft group, so their steps are repeated here. Whatever the worker sends, it may change only its own objects.
 
 use std::sync::Arc;
 
@@ -121,7 +120,7 @@ fn hear(world: &mut World, word: AgentMessage) {
         .open(WORKER, None, NodeStatus::default())
         .unwrap()
         .unwrap();
-    // The opening greeting says nothing, and is left out.
+    // The opening node status is empty, and is skipped.
     assert!(queue.try_recv().is_ok());
     let heard = dispatcher.hear(WORKER, session.id, word);
     heard.now_or_never().expect("the queue has room");

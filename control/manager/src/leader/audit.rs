@@ -27,7 +27,7 @@ fn by_index(hashes: Vec<StateHash>) -> Hashes {
         .collect()
 }
 
-/// The first entry at which a majority of the voters has the same hash, and this one another.
+/// The first index at which a majority of the voters share a hash that differs from this member's.
 fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, told: &BTreeMap<u64, Hashes>) -> Option<u64> {
     let own = told.get(&raft_id)?;
     let others = || told.iter().filter(|(id, _)| voters.contains(id));
@@ -48,7 +48,7 @@ fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, told: &BTreeMap<u64, Hashes>
 pub struct Audit {
     proposer: Arc<Proposer>,
     members: Arc<Members>,
-    /// By Raft id: the hashes that each member has told.
+    /// The hashes that each member has reported, by Raft id.
     told: Mutex<BTreeMap<u64, Hashes>>,
 }
 
@@ -61,8 +61,7 @@ impl Audit {
         }
     }
 
-    /// A member tells its hashes; answered with the entry at which its state differs from that of the others. It is no
-    /// voter then any more.
+    /// Records a member's hashes. If its state has diverged from the others', removes it as a voter and returns the index of the divergence.
     pub fn hear(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let index = self.compare(raft_id, hashes)?;
         let group = self.proposer.group();
@@ -101,7 +100,7 @@ impl Audit {
     }
 }
 
-/// Runs while this manager leads: if its own state is the other one, another manager has to lead.
+/// Runs while this manager leads. Transfers leadership if this manager's own state has diverged.
 pub async fn watch(audit: Arc<Audit>) {
     loop {
         tokio::time::sleep(LOOK).await;

@@ -23,18 +23,17 @@ use crate::rpc::wire::{
     AgentMessage, ForwardResponse, ManagerMessage, NodeStatus, Redirect, Report, Welcome,
 };
 
-/// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
-/// difference to the newest state.
+/// The max number of queued messages for a slow node. While the queue is full, the node gets nothing new. Afterwards it gets the difference to the newest state.
 const WORDS: usize = 16;
-/// Orders for logs and visits that may wait for a node. Further callers wait for a place.
+/// The max number of queued log and tunnel requests for a node. Further callers wait.
 const ORDERS: usize = 16;
-/// swarmkit's default; `ClusterSpec` may say another.
+/// swarmkit's default. `ClusterSpec` can override it.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// How often a session that waits for room in the queue of news moves its node's last heartbeat forward.
+/// How often a session that is blocked on the event queue advances its node's last heartbeat time.
 const EXCUSE: Duration = Duration::from_millis(250);
 
 pub struct Dispatcher {
-    /// Every heartbeat takes this lock, so nobody computes items while holding it.
+    /// Every heartbeat takes this lock, so assignments must not be computed while holding it.
     inner: Mutex<Inner>,
     wake: Notify,
     news: mpsc::Sender<News>,
@@ -43,14 +42,14 @@ pub struct Dispatcher {
 
 #[derive(Default)]
 struct Inner {
-    /// When this manager began to lead, or the heartbeat period changed; absent while it does not lead.
+    /// When this manager became leader, or the heartbeat period last changed. `None` while it does not lead.
     since: Option<Instant>,
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// When each node's last heartbeat came, or its session began; sessions that ended included. See also [`Dispatcher::excuse`].
+    /// The time of each node's last heartbeat or session start, including ended sessions. See also [`Dispatcher::excuse`].
     heard: BTreeMap<String, Instant>,
-    /// How far each node's clock was ahead of this manager's with its last heartbeat.
+    /// How far each node's clock was ahead of this manager's at its last heartbeat.
     clocks: BTreeMap<String, Nanos>,
 }
 
@@ -58,29 +57,29 @@ struct Session {
     id: u64,
     /// Where the node's connection comes from.
     source: Option<IpAddr>,
-    /// What the node last said of itself.
+    /// The node's latest status.
     hello: NodeStatus,
     /// [`NodeStatus::peers_digest`] of the first greeting.
     peers_digest: Vec<u8>,
     words: mpsc::Sender<ManagerMessage>,
-    /// A queue of its own, so that many orders never keep assignments waiting.
+    /// A separate queue, so that many requests never delay assignments.
     orders: mpsc::Sender<ManagerMessage>,
     ended: CancellationToken,
     progress: Progress,
 }
 
-/// The stream's side of a session.
+/// The half of a session that the gRPC stream owns.
 pub struct Opened {
     pub id: u64,
-    /// Begins with the welcome.
+    /// Starts with the welcome message.
     pub words: mpsc::Receiver<ManagerMessage>,
     pub orders: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
-    /// The greeting, if the queue of news was full. The caller must give it to [`Dispatcher::hear`] before the node's other words.
+    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::hear`] before the node's other messages.
     pub unheard: Option<NodeStatus>,
 }
 
-/// Two machines are the same node: one has a copy of the other's disk.
+/// Two machines claim to be the same node, because one has a copy of the other's disk.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "another machine, at {at}, is this node already. If this machine has a copy of its disk, run `docker swarm leave --force` here and join again"
@@ -89,18 +88,18 @@ pub struct Copied {
     at: IpAddr,
 }
 
-/// What a node last said of itself.
+/// The state that a node last reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
     pub state: NodeState,
     pub message: String,
 }
 
-/// How a node is, as far as its heartbeats tell.
+/// A node's liveness, according to its heartbeats.
 pub struct Pulse {
-    /// Last heard; absent if never by this leader.
+    /// `None` if this leader has never heard from the node.
     pub heard: Option<Instant>,
-    /// In its session; absent while it has none.
+    /// `None` while the node has no session.
     pub said: Option<Said>,
 }
 
@@ -114,20 +113,19 @@ impl Dispatcher {
         }
     }
 
-    /// Takes sessions from now on. `news` is the queue of what nodes said. What is left there of an earlier term is dropped: the node
-    /// may have died or moved since, and says everything again in its next session.
+    /// Starts accepting sessions. Drops the events left in `news` from an earlier term: a node may have died or moved since, and it reports everything again in its next session.
     pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
         while news.try_recv().is_ok() {}
         let mut inner = self.inner.lock();
         *inner = Inner {
             since: Some(Instant::now()),
-            // Of an earlier term's session, whose stream may end only now.
+            // Never reuse an id: the stream of an earlier term's session may still be open.
             next_id: inner.next_id,
             ..Default::default()
         };
     }
 
-    /// Ends all sessions: nodes look for the new leader.
+    /// Ends all sessions, so that the nodes look for the new leader.
     pub fn end(&self) {
         let mut inner = self.inner.lock();
         inner.since = None;
@@ -139,14 +137,14 @@ impl Dispatcher {
     /// Opens a session, ending an older one of the same node; `None` while another manager leads.
     ///
     /// # Errors
-    /// Another machine is in session as this node.
+    /// Another machine has a session as this node.
     pub fn open(
         &self,
         node_id: &str,
         source: Option<IpAddr>,
         hello: NodeStatus,
     ) -> Result<Option<Opened>, Copied> {
-        // One that calls from its own address is the original.
+        // A node that connects from its advertised address is the original.
         if source.is_none_or(|source| source.to_string() != hello.address) {
             self.check_source(node_id, source)?;
         }
@@ -154,7 +152,7 @@ impl Dispatcher {
     }
 
     /// # Errors
-    /// Another machine is in session as this node, and was heard lately.
+    /// Another machine has a session as this node, and sent a heartbeat recently.
     pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), Copied> {
         let inner = self.inner.lock();
         let patience = inner.heartbeat.unwrap_or(HEARTBEAT) * 2;
@@ -203,7 +201,7 @@ impl Dispatcher {
         })
     }
 
-    /// A node said something in its session.
+    /// Handles a message from a node's session.
     pub async fn hear(&self, node_id: &str, id: u64, word: AgentMessage) {
         let ended = {
             let mut inner = self.inner.lock();
@@ -219,7 +217,7 @@ impl Dispatcher {
             if let AgentMessage::Status(hello) = &word {
                 session.hello.clone_from(hello);
             }
-            // Heartbeats alone, as in Swarm: a node that dies right after a report would be missed up to a period later.
+            // Only heartbeats count, as in Swarm. Otherwise the death of a node right after a report would be detected up to a period later.
             if let AgentMessage::Heartbeat(beat) = &word {
                 inner.heard.insert(node_id.to_string(), Instant::now());
                 let ahead = beat.now.saturating_sub(self.clock.now());
@@ -241,7 +239,7 @@ impl Dispatcher {
             }
             AgentMessage::Status(hello) => News::Node(Box::new(hello.report(node_id))),
         };
-        // News that waits for room in the queue must not outlive its session.
+        // An event that is blocked on the queue must not outlive its session.
         tokio::select! {
             biased;
             () = ended.cancelled() => {}
@@ -250,7 +248,7 @@ impl Dispatcher {
         }
     }
 
-    /// Does not count the time in which a node's heartbeats are unread because the queue of reports is full. Never returns.
+    /// Keeps advancing the node's last heartbeat time while its heartbeats go unread because the event queue is full. Never returns.
     async fn excuse(&self, node_id: &str) {
         loop {
             let began = Instant::now();
@@ -261,7 +259,7 @@ impl Dispatcher {
         }
     }
 
-    /// Ends the node's session if it still has this id. The node is not down by that: its heartbeats decide.
+    /// Ends the node's session if it still has this id. That does not mark the node as down; only missed heartbeats do.
     pub fn close(&self, node_id: &str, id: u64) {
         let mut inner = self.inner.lock();
         if inner
@@ -271,12 +269,12 @@ impl Dispatcher {
             && let Some(session) = inner.sessions.remove(node_id)
         {
             session.finish();
-            // It no longer holds up the release of tasks.
+            // The session no longer delays the release of tasks.
             self.wake.notify_one();
         }
     }
 
-    /// Ends a node's session, whichever it is.
+    /// Ends a node's session, whatever its id.
     pub fn drop_session(&self, node_id: &str) {
         if let Some(session) = self.inner.lock().sessions.remove(node_id) {
             session.finish();
@@ -284,7 +282,7 @@ impl Dispatcher {
         }
     }
 
-    /// Passes another manager's order on to a node, if this manager leads.
+    /// Forwards another manager's request to a node, if this manager leads.
     pub async fn pass_on(&self, node_id: &str, order: ManagerMessage) -> ForwardResponse {
         let leads = self.since().is_some();
         let told = leads && self.order(node_id, order).await;
@@ -294,7 +292,7 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a node an order, and waits while its queue is full. False: the node is in no session here, or its session ended.
+    /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session here, or the session ends.
     async fn order(&self, node_id: &str, order: ManagerMessage) -> bool {
         let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
         let Some((orders, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
@@ -306,7 +304,7 @@ impl Dispatcher {
             .is_some_and(|sent| sent.is_ok())
     }
 
-    /// Tells all sessions how far the swarm is. One that is too slow hears it the next time.
+    /// Sends the commit proof to all sessions. A node with a full queue gets the next one.
     pub fn tell_seen(&self, seen: &Seen) {
         for (node_id, session) in &self.inner.lock().sessions {
             if session
@@ -314,7 +312,7 @@ impl Dispatcher {
                 .try_send(ManagerMessage::Seen(seen.clone()))
                 .is_err()
             {
-                tracing::debug!(node_id, "a slow node does not hear how far the swarm is");
+                tracing::debug!(node_id, "a slow node misses a commit proof");
             }
         }
     }
@@ -335,13 +333,12 @@ impl Dispatcher {
         }
     }
 
-    /// How far the clock of each node that was heard is ahead, all by the same clock.
+    /// The clock offset of each node that has sent a heartbeat, all relative to the same clock.
     pub fn clocks(&self) -> BTreeMap<String, Nanos> {
         self.inner.lock().clocks.clone()
     }
 
-    /// By id of each node in session that has tested its network: the indexes of those whom it does not reach, or who do not
-    /// reach it.
+    /// For each node in session that has tested its network: the indexes of the nodes that it cannot reach, or that cannot reach it.
     pub fn reach(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -350,7 +347,7 @@ impl Dispatcher {
             .collect()
     }
 
-    /// By id of each node in session: the Raft index up to which its tables follow the state.
+    /// For each node in session: the Raft index up to which its tables reflect the state.
     pub fn tables(&self) -> BTreeMap<String, u64> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -361,18 +358,18 @@ impl Dispatcher {
 }
 
 impl Inner {
-    /// Tells all sessions of another heartbeat period. Nodes have as long as after a change of leader to follow it.
+    /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader change.
     fn beat(&mut self, period: Duration) {
-        // A session that opened before the term's first round was told the default.
+        // A session that opened before the term's first round received the default.
         if self.heartbeat.replace(period).unwrap_or(HEARTBEAT) == period {
             return;
         }
         self.since = self.since.map(|_| Instant::now());
         let word = welcome(period);
         for (node_id, session) in &self.sessions {
-            // One whose queue is full is dropped by its heartbeats, and welcomed anew.
+            // A node with a full queue times out, and gets the period in its next session.
             if session.words.try_send(word.clone()).is_err() {
-                tracing::debug!(node_id, "a slow node does not hear of the new heartbeat period");
+                tracing::debug!(node_id, "a slow node misses the new heartbeat period");
             }
         }
     }
@@ -386,19 +383,19 @@ fn welcome(period: Duration) -> ManagerMessage {
 
 impl Session {
     fn finish(self) {
-        // A full queue ends with the stream just the same.
+        // If the queue is full, the node still sees the stream end.
         if self
             .words
             .try_send(ManagerMessage::Redirect(Redirect::default()))
             .is_err()
         {
-            tracing::debug!("a session ended without a word");
+            tracing::debug!("a session ended without a redirect message");
         }
         self.ended.cancel();
     }
 }
 
-/// How often nodes say that they live.
+/// How often nodes send heartbeats.
 pub fn heartbeat_period(state: &ClusterState) -> Duration {
     let nanos = state
         .cluster
@@ -410,7 +407,7 @@ pub fn heartbeat_period(state: &ClusterState) -> Duration {
         .map_or(HEARTBEAT, Duration::from_nanos)
 }
 
-/// One thing that a node said.
+/// A report from a node, queued for the Raft log.
 pub enum News {
     Node(Box<ReportNode>),
     Tasks {

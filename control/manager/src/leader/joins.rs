@@ -1,6 +1,4 @@
-//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to answer at its address and to
-//! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs`
-//! is the newcomer's side.
+//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to respond at its address and to copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs` is the newcomer's side.
 //!
 //! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request repeatedly, and becomes a
 //! voter only while the leader handles one of these requests. A refusal guarantees that the newcomer is not a voter, so the newcomer
@@ -23,19 +21,19 @@ use crate::raft::network::patience;
 use crate::raft::pulse::Pulses;
 use crate::raft::types::Member;
 
-/// How long a new manager may take to answer at its advertised address.
+/// How long a new manager may take to respond at its advertised address.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one request waits for the learner to catch up.
 const WAIT: Duration = Duration::from_secs(3);
-/// A join has failed when the newcomer has not asked, or has not answered, for this long.
+/// A join has failed when the newcomer has sent no request, or no response, for this long.
 const ABANDONED: Duration = Duration::from_secs(30);
 
-/// What became of one request to join.
+/// The outcome of one join request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joining {
     Voter,
     CatchingUp,
-    /// This manager does not lead, or cannot commit now. The newcomer asks again.
+    /// This manager does not lead, or cannot commit now. The newcomer retries.
     Undecided,
 }
 
@@ -46,12 +44,12 @@ struct Attempt {
     asked: Instant,
 }
 
-/// The joins that are under way, by Raft id.
+/// The joins in progress, by Raft id.
 #[derive(Default)]
 struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
 
 impl Attempts {
-    /// Notes that a newcomer asks. Returns how long its join has taken in this term.
+    /// Records a join request. Returns how long the join has taken in this term.
     fn ask(&self, raft_id: u64, term: u64) -> Duration {
         let mut attempts = self.of_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -59,7 +57,7 @@ impl Attempts {
         attempt.began.elapsed()
     }
 
-    /// Whether a newcomer has not asked for long. The time counts from this term's first look at the newcomer.
+    /// Whether the newcomer has sent no request for too long. The time counts from when this term first saw the newcomer.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.of_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -94,7 +92,7 @@ fn not_in_reach(member: &Member) -> MemberError {
     }
 }
 
-/// Takes new managers in, on the leader.
+/// Adds new managers, on the leader.
 pub struct Joins {
     group: Arc<Group>,
     pulses: Arc<Pulses>,
@@ -112,8 +110,7 @@ impl Joins {
         }
     }
 
-    /// Takes a manager's join one step further. `address` is where a promoted or restarted manager listens; a voter moves
-    /// there. `None`: the manager joins by token, and its node is removed if the join fails.
+    /// Advances a manager's join by one step. `address` is where a promoted or restarted manager listens; a voter's address is updated to it. With `None`, the manager joins by token, and its node is removed if the join fails.
     ///
     /// # Errors
     /// The join has failed and was undone, or a voter cannot be reached at its new address.
@@ -189,10 +186,9 @@ impl Joins {
         }
     }
 
-    /// Has the Raft group and the state look for a manager at its address. A manager that is no member becomes a learner.
+    /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member becomes a learner.
     ///
-    /// The Raft group hears first, because any other commit may need this member. The entry counts as soon as it is in the
-    /// leader's log.
+    /// The Raft group is updated first, because any other commit may need this member. The entry takes effect as soon as it is in the leader's log.
     async fn place(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
         if self.group.membership().get_node(&node.raft_id) != Some(member) {
             if node.raft_id != self.group.raft_id() {
@@ -223,8 +219,7 @@ impl Joins {
         self.members.report(report).await
     }
 
-    /// Takes a newcomer out of the Raft group and out of the list of managers. `forgets`: the node is removed, too. Fails if
-    /// the newcomer has become a voter meanwhile.
+    /// Removes a newcomer from the Raft group and from the list of managers. With `forgets`, also removes the node. Fails if the newcomer has become a voter in the meantime.
     async fn undo_join(&self, node: &Node, forgets: bool) -> Result<(), MemberError> {
         tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
         let _turn = self.members.turn().await;
@@ -237,8 +232,7 @@ impl Joins {
         }
     }
 
-    /// Undoes the joins of managers that ask no more. Their nodes stay, because a manager that crashed goes on with its join
-    /// when it is back. [`super::newcomers`] removes the nodes that never return.
+    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed manager resumes its join when it is back. [`super::newcomers`] removes the nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
         let (membership, voters) = (self.group.membership(), self.members.voters());
         let state = self.group.state().borrow().clone();
@@ -253,7 +247,7 @@ impl Joins {
         Ok(())
     }
 
-    /// For tests: the newcomers have not asked for long.
+    /// For tests: makes all joins look abandoned.
     #[cfg(test)]
     pub(crate) fn age_joins(&self) {
         for attempt in self.attempts.of_term(self.group.term()).values_mut() {

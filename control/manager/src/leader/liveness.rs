@@ -18,14 +18,14 @@ use super::dispatcher::{Dispatcher, Said, heartbeat_period};
 use super::log::Log;
 use patience::{Awake, Crowd, LOOK};
 
-/// swarmkit manager/dispatcher: heartbeats that may be missed.
+/// The number of heartbeats that a node may miss, as in swarmkit manager/dispatcher.
 const MISSED: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
 const LATE: u32 = 2;
-/// For each further group of so many nodes, the checks are one [`LOOK`] further apart. So their cost does not grow with the swarm.
+/// The check interval grows by one [`LOOK`] per this many nodes, so that the cost does not grow with the swarm.
 const NODES_OF_LOOK: usize = 250;
 
-/// The new state of a node, if its state has to change. `said` is what the node says in its session.
+/// The node's new state, if it has to change. `said` is what the node reports in its session.
 fn verdict(state: NodeState, said: Option<Said>, is_overdue: bool) -> Option<Said> {
     match state {
         NodeState::Down => said.filter(|_| !is_overdue),
@@ -54,7 +54,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
         let period = heartbeat_period(&state);
         let pulses = state.nodes.values().map(|node| {
             let pulse = dispatcher.pulse(&node.id);
-            // A new leader gives each node the whole time again.
+            // A new leader restarts every node's timeout.
             let heard = pulse.heard.map_or(since, |heard| heard.max(since));
             (node, pulse.said, awake.listened_since(heard))
         });
@@ -84,11 +84,11 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             });
         }
-        // Together, so that the nodes of a failed rack share log entries, and their tasks are not moved to each other.
+        // Propose concurrently, so that the nodes of a failed rack share log entries, and their tasks are not moved to each other.
         tokio::select! {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}
-            // The leader hears heartbeats during a slow commit, so that time is no stall.
+            // The leader still receives heartbeats during a slow commit, so that time is not a stall.
             () = awake.keep_looking() => {}
         }
     }

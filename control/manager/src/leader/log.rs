@@ -1,4 +1,4 @@
-//! The Raft log as the leader's loops use it. Tests implement this trait with scripted answers.
+//! The Raft log as the leader's loops use it. Tests implement this trait with scripted results.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::raft::propose::{ControlError, Proposer};
 
 pub trait Log {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
-    /// The time by the clocks of most managers.
+    /// The swarm's time: the median of the managers' clocks.
     fn now(&self) -> Timestamp;
     /// Returns when the change is applied on this manager. Fails once another manager leads.
     fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send;

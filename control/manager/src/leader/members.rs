@@ -19,7 +19,7 @@ use crate::raft::types::Member;
 /// How long a change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The texts are Swarm's where Swarm has one.
+/// The messages are Swarm's where Swarm has one.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
     #[error("node {0} is not a manager of this swarm")]
@@ -44,7 +44,7 @@ pub enum MemberError {
 }
 
 impl MemberError {
-    /// Whether the request may work when it is repeated, here or at the next leader.
+    /// Whether a retry may succeed, here or on the next leader.
     pub fn is_passing(&self) -> bool {
         matches!(
             self,
@@ -74,7 +74,6 @@ impl Members {
         }
     }
 
-    /// Takes the lock `changes`.
     pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.changes.lock().await
     }
@@ -116,7 +115,7 @@ impl Members {
         self.group.leads().then_some(()).ok_or(MemberError::NotLeading)
     }
 
-    /// Asks the other managers now: one of them may have died a moment ago. The caller holds the lock `changes`.
+    /// Polls the other managers now, because one of them may have just died. The caller holds the lock `changes`.
     async fn check_quorum_without(&self, raft_id: u64) -> Result<(), MemberError> {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
@@ -129,8 +128,7 @@ impl Members {
         Err(MemberError::LossOfQuorum)
     }
 
-    /// Takes a member out. Fails if the others would have no quorum. A leader that is to go hands over and returns
-    /// [`MemberError::NotLeading`]. The leader takes itself out only if no manager that stays takes over.
+    /// Removes a member. Fails if the others would have no quorum. A leader that is being removed transfers leadership and returns [`MemberError::NotLeading`]. It removes itself only if no remaining manager takes over.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
         let _turn = self.turn().await;
         self.check_leading()?;
@@ -158,8 +156,7 @@ impl Members {
             .await
     }
 
-    /// A node says that it leaves the swarm. It is down for good, and a manager is no member any more. Fails if the other
-    /// managers would have no quorum.
+    /// Handles a node that leaves the swarm: marks it as permanently down, and removes a manager from Raft. Fails if the other managers would have no quorum.
     pub async fn leave(&self, node_id: &str) -> Result<(), MemberError> {
         self.check_leading()?;
         let Some(node) = self.node(node_id) else {
@@ -170,7 +167,7 @@ impl Members {
             let _turn = self.turn().await;
             if self.voters().contains(&node.raft_id) {
                 match self.check_quorum_without(node.raft_id).await {
-                    // The swarm ends with its last manager: there is nobody to tell.
+                    // The swarm ends with its last manager, so there is nothing to record.
                     Err(MemberError::LastManager) => return Ok(()),
                     checked => checked?,
                 }
@@ -189,7 +186,7 @@ impl Members {
         Ok(())
     }
 
-    /// Without a manager address it is a manager that can be removed, and that nobody looks for.
+    /// Marks the node as having left. Clears its manager address, so that it can be removed and nobody dials it.
     async fn report_gone(&self, node_id: &str) -> Result<(), MemberError> {
         let report = ReportNode {
             id: node_id.to_string(),
@@ -208,7 +205,7 @@ impl Members {
         self.remove_node(node_id).await
     }
 
-    /// An awaited node stays: its host may try again, and tasks wait for the volumes there.
+    /// Keeps an awaited node: its host may try again, and tasks wait for its volumes.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
         if self.node(node_id).is_some_and(|node| node.awaited_as.is_some()) {
             return Ok(());
@@ -220,10 +217,10 @@ impl Members {
         self.propose(Change::RemoveNode(remove)).await
     }
 
-    /// Takes a manager that is to be a worker out of the Raft group, and then tells the node.
+    /// Removes a demoted manager from the Raft group, and then notifies the node.
     pub(super) async fn demote(&self, node: &Node) -> Result<(), MemberError> {
         self.remove_member(node.raft_id).await?;
-        // A leader that took itself out leaves the rest to the next leader.
+        // A leader that removed itself leaves the rest to the next leader.
         self.check_leading()?;
         tracing::info!(node_id = node.id, "demoted");
         let report = ReportNode {
@@ -234,7 +231,7 @@ impl Members {
         self.report(report).await
     }
 
-    /// Finishes a change of voters that was cut short between its two steps.
+    /// Finishes a joint-consensus change that was interrupted between its two steps.
     pub(super) async fn finish_change(&self) -> Result<(), MemberError> {
         let _turn = self.turn().await;
         match self.group.membership().get_joint_config().as_slice() {

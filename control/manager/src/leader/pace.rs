@@ -1,5 +1,4 @@
-//! Limits how often the leader's loops write to the Raft log, so that they handle changes in batches. Each entry costs every manager two
-//! fsyncs and a copy of the changed parts of the state, so a large swarm gathers for longer.
+//! Limits how often the leader's loops write to the Raft log, so that they handle changes in batches. Each entry costs every manager two fsyncs and a copy of the changed parts of the state, so a larger swarm uses a longer period.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ pub(super) const SHORTEST: Duration = Duration::from_millis(10);
 const OF_NODE: Duration = Duration::from_micros(50);
 const LONGEST: Duration = Duration::from_millis(100);
 
-/// The least time between two rounds of a loop in this swarm.
+/// The minimum time between two rounds of a loop in this swarm.
 pub(super) fn period(state: &ClusterState) -> Duration {
     let nodes = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
     (OF_NODE * nodes).clamp(SHORTEST, LONGEST)
@@ -22,7 +21,7 @@ pub(super) fn period(state: &ClusterState) -> Duration {
 pub(super) struct Pace(Option<Instant>);
 
 impl Pace {
-    /// Returns at once after a rest, and never sooner than `period` after the previous call returned.
+    /// Waits until `period` has passed since the previous call returned.
     pub(super) async fn wait(&mut self, period: Duration) {
         if let Some(last) = self.0.filter(|last| last.elapsed() < period) {
             sleep_until(last + period).await;

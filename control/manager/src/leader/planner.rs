@@ -14,11 +14,11 @@ use super::log::Log;
 use super::pace::{self, Pace};
 use crate::raft::propose::ControlError;
 
-/// Rounds in a row that are planned at full speed. More means that apply skips what is planned: that must not fill the log.
+/// The max number of consecutive rounds without a delay. More means that apply skips the planned steps, which must not fill the log.
 const FULL_SPEED: u64 = 64;
-/// Each log entry that is not the planner's own explains this many rounds. In a busy swarm, the planners always have new work.
+/// Each log entry from another source allows this many more rounds, because in a busy swarm the planners always have new work.
 const ROUNDS_OF_ENTRY: u64 = 4;
-/// After a proposal that failed, and between rounds beyond [`FULL_SPEED`].
+/// The delay after a failed proposal, and between rounds beyond [`FULL_SPEED`].
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs while this manager leads.
@@ -79,7 +79,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     }
 }
 
-/// Waits until the changes are applied, so that the next round plans from a state that holds them.
+/// Waits until the changes are applied, so that the next round plans from a state that includes them.
 async fn commit(log: &impl Log, changes: Vec<Change>) -> Result<(), ControlError> {
     for change in changes {
         log.propose(change).await?;
@@ -91,7 +91,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
     match wake_at {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
-            // Not in a tight loop, should the planner name a time that does nothing.
+            // Avoids a busy loop if the planner asks to wake at a time when there is nothing to do.
             tokio::time::sleep(Duration::from_nanos(nanos).max(pace::SHORTEST)).await;
         }
         None => std::future::pending().await,

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 use super::dispatcher::Dispatcher;
 use super::log::Log;
 
-/// From one look at what nodes acknowledged to the next, and at least from one step to the next.
+/// How often acknowledgements are checked. Also the minimum time between two steps.
 const LOOK: Duration = Duration::from_millis(200);
-/// How long a step may take until the nodes that are waited for are named.
+/// How long a step may take before the lagging nodes are logged.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs while this manager leads.
@@ -53,7 +53,7 @@ async fn turn(log: &impl Log, done: u64) {
     };
     match log.propose(Change::TurnProbeKey(turn)).await {
         Ok(_) => tracing::debug!(done, "a step towards a new probe key"),
-        // The next look decides anew.
+        // The next poll retries if needed.
         Err(error) => tracing::warn!(error = %chain(&error), "replace the probe key"),
     }
 }

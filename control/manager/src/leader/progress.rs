@@ -4,19 +4,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// Up to which Raft index one node follows the state.
+/// Tracks the Raft index up to which one node has applied the state.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
-    /// State index that the last set was computed from, sent or not (nothing is sent when nothing changed).
+    /// The state index that the last set was computed from. The set was not sent if nothing had changed.
     computed: u64,
-    /// Sent and not acknowledged: (index it results in, index that the node was known to be at before).
+    /// Sets that were sent but not acknowledged, as (resulting index, the node's known index before).
     outstanding: VecDeque<(u64, u64)>,
     /// The index in the node's last acknowledgement.
     acknowledged: Option<u64>,
 }
 
 impl Progress {
-    /// A set was computed from the state at `index`; `sent` says whether it differed and went out.
+    /// Records that a set was computed from the state at `index`. `sent` is whether it had changes and was sent.
     pub fn compute(&mut self, index: u64, sent: bool) {
         // A node acknowledges each index only once. A message repeats an index when it only releases tasks, or is the first of a session.
         if sent && self.acknowledged != Some(index) {
@@ -25,7 +25,7 @@ impl Progress {
         self.computed = index;
     }
 
-    /// The node has put everything up to the set with this index into its tables. True if that moved [`Progress::clean`].
+    /// Records that the node has applied all sets up to this index. Returns whether [`Progress::clean`] changed.
     pub fn acknowledge(&mut self, index: u64) -> bool {
         let before = self.clean();
         self.acknowledged = Some(index);
@@ -35,7 +35,7 @@ impl Progress {
         self.clean() != before
     }
 
-    /// The node's tables hold everything that the state held at this index.
+    /// The index up to which the node's tables reflect the state.
     pub fn clean(&self) -> u64 {
         self.outstanding
             .front()
@@ -43,9 +43,7 @@ impl Progress {
     }
 }
 
-/// Adds to `released` the withdrawn tasks (with the index they left the tables at) that all sessions have taken out of
-/// their tables, and forgets those that are no longer withdrawn. What was released stays so: a session that opens
-/// later starts from a set without the task. True if something changed.
+/// Adds to `released` the withdrawn tasks that all sessions have removed from their tables, and drops those that are no longer withdrawn. `withdrawn` has the index of each withdrawal. A released task stays released, because a later session starts from a set without it. Returns whether anything changed.
 pub fn release(
     released: &mut BTreeSet<String>,
     withdrawn: impl IntoIterator<Item = (String, u64)>,

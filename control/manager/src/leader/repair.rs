@@ -19,7 +19,7 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     loop {
         tokio::time::sleep(LOOK).await;
         warn(members.finish_change().await);
-        // The members first: a state that is read later knows the nodes of all of them.
+        // Read the members first, so that the state includes all their nodes.
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();
         let state = group.state().borrow().clone();
         if state.cluster.is_some() {
@@ -29,8 +29,7 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     }
 }
 
-/// Takes out the members that were demoted, have left or have no node. A refusal for one member does not hold up the
-/// others: the removal of a dead manager may be what the quorum needs.
+/// Removes the members that were demoted, have left or have no node. A failure for one does not block the others, because removing a dead manager may be what the quorum needs.
 async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {

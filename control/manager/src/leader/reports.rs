@@ -78,7 +78,7 @@ async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, g
     if let Some(report) = gathered.node
         && let Err(error) = log.propose(Change::ReportNode(report)).await
     {
-        tracing::warn!(node_id, error = %chain(&error), "cannot record what a node says of itself");
+        tracing::warn!(node_id, error = %chain(&error), "cannot record a node's status");
         dispatcher.drop_session(&node_id);
     }
     if gathered.reports.is_empty() {
@@ -98,7 +98,7 @@ async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, g
             );
         }
         Err(error) => {
-            // Whether they are in the log is unknown: the node says them again in its next session.
+            // The reports may or may not be in the log. The node resends them in its next session.
             tracing::warn!(node_id, error = %chain(&error), "cannot record a node's reports");
             dispatcher.close(&node_id, gathered.session);
         }

@@ -16,7 +16,7 @@ use crate::ca::token;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The root that every node has a certificate of, if a rotation to it is under way.
+/// The rotation in progress, if every node already has a certificate from its new root.
 fn arrived(state: &ClusterState) -> Option<&RootRotation> {
     let rotation = state.cluster.as_ref()?.root_rotation.as_ref()?;
     let issuer = root::digest(&rotation.ca_cert);

@@ -1,5 +1,4 @@
-//! Regularly tells the nodes the newest committed index of the swarm's log. When a node next connects to a manager, the node reports
-//! this index. The manager can then notice if its own log has lost entries (`raft/recall.rs`).
+//! Regularly sends the nodes the newest committed index of the swarm's log. When a node next connects to a manager, the node reports this index. The manager can then notice if its own log has lost entries (`raft/recall.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,7 +28,7 @@ use crate::rpc::wire::{AgentMessage, ManagerMessage, ManagerToNode, NodeHeartbea
 /// The swarm's time when a test begins.
 const EPOCH: Timestamp = 1_700_000_000 * SECOND;
 
-/// The scripted log's answer to a proposal.
+/// The scripted log's response to a proposal.
 enum Answer {
     Fails(ControlError),
     /// The proposal is committed, but changes nothing.
@@ -37,7 +37,7 @@ enum Answer {
     Late(u64),
 }
 
-/// A Raft log of one manager. A proposal without a scripted answer is applied at once.
+/// A Raft log of one manager. A proposal without a scripted response is applied at once.
 struct Script {
     state: watch::Sender<Arc<ClusterState>>,
     answers: Mutex<VecDeque<Answer>>,
@@ -229,7 +229,7 @@ impl Session {
         }));
     }
 
-    /// Takes all waiting words, and applies the assignments among them. Checks that the assignments have no gap.
+    /// Takes all pending messages, and applies the assignments among them. Checks that the assignments have no gap.
     async fn read(&mut self) -> Vec<ManagerMessage> {
         settle().await;
         let sent = std::iter::from_fn(|| self.opened.words.try_recv().ok());
@@ -266,7 +266,7 @@ fn hello(message: &str) -> NodeStatus {
     }
 }
 
-/// Lets the loops do what is due at once. Longer than their pauses for gathering, shorter than their pauses after an error.
+/// Lets the loops do the work that is due now. The wait is longer than their batching delays, and shorter than their retry delays.
 async fn settle() {
     sleep(Duration::from_millis(75)).await;
 }

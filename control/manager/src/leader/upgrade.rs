@@ -1,5 +1,4 @@
-//! Finishes an upgrade of Skep automatically by raising the swarm's level (the version of its rules). This happens once all nodes have
-//! supported the next level for a while. `swarm/src/core/level.rs` sets how long. `skep upgrade finish` raises the level sooner.
+//! Finishes an upgrade of Skep automatically by raising the swarm's feature level. This happens once all nodes have supported the next level for a while. `swarm/src/core/level.rs` sets how long. `skep upgrade finish` raises the level sooner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use skep_orchestrator::level;
 
 use super::log::Log;
 
-/// Clocks may be set, so the time is looked at anew.
+/// Polls instead of sleeping until the deadline, because clocks may be set.
 const LOOK: Duration = Duration::from_secs(600);
 
 /// Runs while this manager leads.

@@ -22,21 +22,21 @@ use super::record::BodyLineage;
 use super::types::*;
 use crate::rpc::wire::AppendRequest;
 
-/// Lost changes that are named; the rest is counted.
+/// The max number of lost changes that the message lists. The rest are only counted.
 const NAMED: usize = 10;
 const LOOK: Duration = Duration::from_millis(50);
-/// No member has this Raft id: a vote for it is one for nobody.
+/// No member has this Raft id, so a vote for it elects nobody.
 const NOBODY: u64 = 0;
 
-/// What to do with an append that may be answered.
+/// How to handle an append that is not rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Pass,
-    /// The entry before the first one sent is another here: the leader goes further back.
+    /// The previous entry differs here, so the leader must back up.
     Conflict,
 }
 
-/// Where a request contradicts what was applied here.
+/// Compares a request with the entries applied here. The error is the index of the first conflicting entry.
 fn look(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
     if request.prev.is_some_and(|prev| lineage.contradicts(prev.into())) {
         return Ok(Admission::Conflict);
@@ -48,14 +48,14 @@ fn look(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
     }
 }
 
-/// How far the first candidacy after a start leaps, at most.
+/// The max number of terms that the first campaign after a start skips.
 const LEAP: u64 = 1 << 16;
 
 pub fn stopped(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
 }
 
-/// Must be called before openraft gets an append. An error is the answer to the leader.
+/// Must be called before openraft gets an append. An error is the response to the leader.
 pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
     let vote = Vote::from(request.vote.unwrap_or_default());
     let confirmed = request.confirmed.map(LogId::from);
@@ -72,8 +72,7 @@ pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admi
     }
 }
 
-/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here; the error is
-/// the answer to the leader.
+/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here. The error is the response to the leader.
 pub async fn admit_snapshot(
     group: &Group,
     vote: Vote,
@@ -91,14 +90,13 @@ pub async fn admit_snapshot(
     }
 }
 
-/// Whether this member follows a later leader, or voted for one: openraft refuses the request.
+/// Whether this member follows or has voted for a later leader. openraft then rejects the request.
 async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
     let own = group.raft().with_raft_state(|state| *state.vote_ref());
     Ok(own.await.map_err(stopped)? > vote)
 }
 
-/// With the first request of a leader, waits until all is applied that was committed before it: only then does the lineage
-/// tell what openraft takes for granted.
+/// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover everything that openraft assumes to match.
 async fn meet(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().has_met(vote) || is_outdated(group, vote).await? {
         return Ok(());
@@ -112,8 +110,7 @@ async fn meet(group: &Group, vote: Vote) -> Result<(), Status> {
     Ok(())
 }
 
-/// The leader has other entries than this member applied. They are never dropped: this member stops, and says which
-/// they are.
+/// Halts this member because the leader's entries differ from those applied here. Applied entries are never dropped, and the message lists them.
 async fn keep_from(group: &Group, index: u64) -> Status {
     let last = group.history().lineage.borrow().last();
     let last = last.map_or(index, |last| last.index).max(index);
@@ -146,8 +143,7 @@ async fn name_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     titles(commands.iter(), NAMED)
 }
 
-/// The leader has proof that this member had more than it has now. openraft would not believe that a member forgets, so
-/// its leader must be a new one.
+/// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose entries, so this forces a new term.
 async fn begin_after_setback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
     if let Some(confirmed) = confirmed {
         group.history().note_setback(confirmed);
@@ -156,11 +152,10 @@ async fn begin_after_setback(group: &Group, confirmed: Option<LogId>, leader: Vo
     begin_anew(group, term).await.map_err(stopped)
 }
 
-/// Follows only leaders of that term or a later one from now on. What this member confirmed to earlier ones then counts no
-/// more: the next leader asks anew what it has.
+/// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then no longer counts, because the next leader probes its log again.
 async fn begin_anew(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
-    // Longer than any log: this member asks itself.
+    // A log id newer than any real one, so that this member grants its own request.
     let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
     loop {
         let reply = group.raft().vote(VoteRequest::new(vote, Some(last))).await;
@@ -172,13 +167,12 @@ async fn begin_anew(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
         if reply.vote.leader_id >= vote.leader_id {
             return Ok(());
         }
-        // openraft keeps to the last leader for a moment.
+        // openraft rejects votes while its lease for the last leader lasts.
         tokio::time::sleep(LOOK).await;
     }
 }
 
-/// Leaves some terms out before this member stands for the first time: if its disk was set back, it may have led in the
-/// next ones already, and would write other entries under the same ids.
+/// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already have led in the next terms, and would write different entries under the same ids.
 pub(super) async fn leap(group: &Group) -> Result<(), Fatal<u64>> {
     let term = group.raft().metrics().borrow().current_term;
     begin_anew(group, term + rand::random_range(1..LEAP)).await

@@ -1,5 +1,4 @@
-//! Answers the Raft requests of other managers: entries, snapshots, votes and pulses. Decides when this manager refuses its vote.
-//! `rpc/server/raft.rs` checks the sender, and `network.rs` is the sending side.
+//! Handles the Raft requests of other managers: entries, snapshots, votes and heartbeats. Decides when this manager refuses its vote. `rpc/server/raft.rs` checks the sender, and `network.rs` is the sending side.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
             entries: request.entries.into_iter().map(Into::into).collect(),
             leader_commit: request.commit.map(Into::into),
         },
-        // The leader is heard, and no more.
+        // Pass the request on only as a heartbeat.
         Admission::Conflict => AppendEntriesRequest {
             vote: vote.into(),
             prev_log_id: None,
@@ -53,7 +52,7 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
 pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, Status> {
     let vote = request.vote.unwrap_or_default();
     let last = request.last_log_id.map(LogId::from);
-    // A leader that hands over releases its voters.
+    // A leadership transfer releases the voters from the lease.
     let lease = if request.is_handed_over {
         Duration::ZERO
     } else {
@@ -109,7 +108,7 @@ pub fn pulse(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse {
     HeartbeatResponse { accepted: hears }
 }
 
-/// `raft_id` is the member that asks.
+/// `raft_id` is the requesting member.
 pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
     let hearing = group.hearing();
     // A candidate must not begin an election in which this member would refuse its vote.

@@ -14,7 +14,7 @@ use crate::rpc::wire::{AuditRequest, StateHash};
 
 const TELL: Duration = Duration::from_secs(5);
 
-/// Hashes the states that are due. Where one takes longer than the next is away, some are left out.
+/// Hashes the states that are due. Skips some if hashing cannot keep up.
 pub async fn hash(group: Arc<Group>) {
     let mut due = group.history().due.clone();
     while due.changed().await.is_ok() {
@@ -28,7 +28,7 @@ pub async fn hash(group: Arc<Group>) {
     }
 }
 
-/// Tells the leader the hashes of this member. If the others have another state, this member stops.
+/// Reports this member's hashes to the leader. Halts this member if its state differs from the others'.
 pub async fn tell(group: Arc<Group>) {
     loop {
         tokio::time::sleep(TELL).await;
@@ -47,7 +47,7 @@ pub async fn tell(group: Arc<Group>) {
     }
 }
 
-/// The entry at which this member's state is not that of the others. `None` as well while the leader does not answer.
+/// Returns the index at which this member's state differs from the others'. Also `None` if the leader does not respond.
 async fn ask_leader(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
     let leader = group.leader().borrow().clone()?;
     let mut client = group.peers().control(&leader.member()).ok()?;

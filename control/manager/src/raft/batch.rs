@@ -16,7 +16,7 @@ struct Batch {
     commands: Vec<Vec<u8>>,
 }
 
-/// Makes one entry's content of encoded commands. A single command is stored as it is.
+/// Packs encoded commands into one entry. A single command is stored as is.
 pub fn pack(commands: Vec<Vec<u8>>) -> Proposal {
     match <[Vec<u8>; 1]>::try_from(commands) {
         Ok([single]) => Proposal(single),

@@ -1,7 +1,7 @@
 //! Lets the commands that wait on the leader share one log entry, and so one commit to each disk. openraft waits for the disk after
 //! every entry, so without this file each command would cost its own fsyncs. `batch.rs` defines the entry.
 //!
-//! One entry is under way at a time. A command never waits for company: if no entry is under way, the command is written at once.
+//! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it is written at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,12 +13,11 @@ use tokio::sync::oneshot;
 use super::batch::pack;
 use super::types::*;
 
-/// The most commands in one entry.
 const COMMANDS: usize = 256;
-/// The most bytes in one entry, unless a single command is larger.
+/// The max size of one entry, unless a single command is larger.
 const BYTES: usize = 256 << 10;
 
-/// Why a command has no answer.
+/// Why a command has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
     /// This manager does not lead. The command is not applied.
@@ -54,12 +53,12 @@ impl Core for Raft {
     async fn lead_ends(&self, term: u64) {
         let mut metrics = self.metrics();
         let ended = metrics.wait_for(|metrics| metrics.current_term != term || !metrics.state.is_leader());
-        // A closed channel means that the core has stopped, which ends the lead too.
+        // A closed channel means that the core has stopped, which also ends the leadership.
         drop(ended.await);
     }
 }
 
-/// The encoded answer of `apply` to one command.
+/// The encoded result of `apply` for one command.
 type Outcome = Result<Vec<u8>, Unanswered>;
 
 struct Waiter {
@@ -88,8 +87,7 @@ impl<C: Core> Batcher<C> {
         })
     }
 
-    /// Commits an encoded command, in one entry with the other commands that wait. If this future is dropped while the command
-    /// still waits for its turn, the command is not written.
+    /// Commits an encoded command, in one entry with the other waiting commands. If this future is dropped while the command is still queued, the command is not written.
     pub async fn write(self: &Arc<Self>, command: Vec<u8>) -> Outcome {
         let (answer, answered) = oneshot::channel();
         let is_served = {
@@ -110,7 +108,7 @@ impl<C: Core> Batcher<C> {
         while let Some(batch) = self.next_batch() {
             let term = self.core.term();
             let written = tokio::spawn(self.clone().commit(batch));
-            // openraft may never answer for an entry of a former leader. Such an entry must not hold up the commands after it.
+            // openraft may never respond for an entry of a former leader. Such an entry must not block the commands after it.
             tokio::select! {
                 _ = written => {}
                 () = self.core.lead_ends(term) => {}
@@ -141,7 +139,7 @@ impl<C: Core> Batcher<C> {
         };
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
             if sender.send(outcome).is_err() {
-                tracing::debug!("nobody waits for the answer to a command");
+                tracing::debug!("nobody waits for the result of a command");
             }
         }
     }
@@ -161,12 +159,12 @@ mod tests {
     use crate::raft::batch::unpack;
 
     const COMMIT: Duration = Duration::from_millis(10);
-    /// The core never answers for an entry with this command.
+    /// The core never responds to an entry with this command.
     const HANGS: i64 = 98;
-    /// The core does not lead when it gets an entry with this command.
+    /// The core is not the leader when it gets an entry with this command.
     const TOO_LATE: i64 = 99;
 
-    /// Answers each command with its number, which is in the field `now`.
+    /// Responds to each command with its number, which is in the field `now`.
     #[derive(Default)]
     struct Scripted {
         entries: Mutex<Vec<Vec<i64>>>,
@@ -201,7 +199,7 @@ mod tests {
         }
     }
 
-    /// Returns when the command waits or is under way.
+    /// Returns once the command is queued or in flight.
     async fn write(batcher: &Arc<Batcher<Scripted>>, number: i64, bytes: usize) -> JoinHandle<Outcome> {
         let command = Command {
             now: number,

@@ -48,7 +48,7 @@ pub fn copy_bytes(group: &Group) -> u64 {
     }
 }
 
-/// By Raft id of each learner: the percentage of the data that the learner has. Only the leader knows.
+/// The percentage of the data that each learner has, by Raft id. Only the leader knows this.
 pub fn copied(group: &Group) -> BTreeMap<u64, u32> {
     let copied = |raft_id: u64| {
         let all = copy_bytes(group).max(1);
@@ -61,7 +61,7 @@ pub fn copied(group: &Group) -> BTreeMap<u64, u32> {
     group.membership().learner_ids().map(copied).collect()
 }
 
-/// Whether this member's log names the member itself, as a learner or as a voter. No leader makes a learner a voter before.
+/// Whether this member's log lists the member itself, as a learner or a voter. No leader promotes a learner before that.
 pub async fn is_listed(group: &Group) -> bool {
     let own = group.raft_id();
     let listed = group.raft().with_raft_state(move |state| {

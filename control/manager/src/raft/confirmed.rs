@@ -9,12 +9,12 @@ use super::types::LogId;
 
 #[derive(Default)]
 pub struct Confirmed {
-    /// Of each member the leader's term and the last entry.
+    /// The leader's term and the last confirmed entry, by Raft id.
     last: Mutex<BTreeMap<u64, (u64, LogId)>>,
 }
 
 impl Confirmed {
-    /// The member has everything up to `entry`, by the leader of that term.
+    /// Records that the member confirmed everything up to `entry` to the leader of `term`.
     pub fn note(&self, raft_id: u64, term: u64, entry: Option<LogId>) {
         let Some(entry) = entry else { return };
         let mut last = self.last.lock();

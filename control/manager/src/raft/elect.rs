@@ -1,9 +1,6 @@
-//! Runs elections. Decides when a manager without a leader stands for election, which of two candidates goes first, and how long a
-//! loser waits. `timing.rs` sets the range of timeouts, and `answer.rs` answers vote requests.
+//! Runs elections. Decides when a manager without a leader campaigns, which of two candidates goes first, and how long a loser waits. `timing.rs` sets the range of timeouts, and `control/src/raft/answer.rs` handles vote requests.
 //!
-//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that hears no leader first polls the others. It becomes a
-//! candidate only if a quorum also hears no leader, and if its own log is recent enough to win. A member that was cut off therefore
-//! does not depose the leader when it returns (Ongaro's thesis, 9.6).
+//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that has lost contact with the leader first polls the others. It becomes a candidate only if a quorum has lost contact too, and if its own log is recent enough to win. A member that was partitioned therefore does not depose the leader when it returns (Ongaro's thesis, 9.6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,23 +18,22 @@ use super::types::*;
 use crate::rpc::channel::timely;
 use crate::rpc::wire::{Candidate, PreVoteRequest};
 
-/// Milliseconds would do for a member in reach; one that is not must not hold the election up.
+/// A reachable member responds within milliseconds. An unreachable one must not delay the election.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(50);
-/// The longest pause before members that heard a leader are asked again.
+/// The max delay before a rejected pre-vote is retried.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// Doublings of the election timeout at most.
+/// The max number of times that the election timeout doubles.
 const DOUBLINGS: u32 = 3;
 
-/// One member's answer. A member that did not answer has none.
+/// One member's response to a pre-vote.
 pub struct Answer {
     pub raft_id: u64,
     pub hears_leader: bool,
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether to stand: a majority of every voter set (two while the membership changes) hears no leader and has no
-/// longer log than ours. `own` counts as such an answer.
+/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. `own` counts toward that majority.
 pub fn may_stand(own: u64, own_last: Option<LogId>, voters: &[BTreeSet<u64>], answers: &[Answer]) -> bool {
     let willing: BTreeSet<u64> = answers
         .iter()
@@ -48,14 +44,14 @@ pub fn may_stand(own: u64, own_last: Option<LogId>, voters: &[BTreeSet<u64>], an
     is_quorum(voters, &willing)
 }
 
-/// When this member stands next.
+/// Decides when this member campaigns next.
 struct Clock {
-    /// The timeout runs from here on, or from when a leader was last heard.
+    /// The timeout runs from this time, or from the last leader contact if that is later.
     start: Instant,
     timeout: Duration,
-    /// Elections since a leader was last heard that made none.
+    /// The number of failed elections since the last leader contact.
     lost: u32,
-    /// Not to be asked before.
+    /// The earliest time for the next pre-vote.
     again: Instant,
 }
 
@@ -84,14 +80,13 @@ impl Clock {
         self.timeout = draw(self.lost);
     }
 
-    /// Too few were willing. They may be in a moment: each has heard the leader at another time.
+    /// Schedules a quick retry of the pre-vote, because each member's lease expires at a different time.
     fn was_refused(&mut self) {
         self.again = Instant::now() + rand::random_range(LOOK..ASK_AGAIN);
     }
 }
 
-/// Longer after each election that made no leader: where members take their time to vote, another election only takes away the
-/// votes that are on their way.
+/// The timeout grows after each failed election. If members are slow to vote, another election would only invalidate the votes in flight.
 fn draw(lost: u32) -> Duration {
     rand::random_range(ELECTION_MIN..ELECTION_MAX) * (1 << lost.min(DOUBLINGS))
 }
@@ -114,7 +109,7 @@ pub async fn elections(group: Arc<Group>) {
             continue;
         }
         if !group.history().may_lead(group.last_log_id()) {
-            // Others know more than this member has, or were not asked yet.
+            // Other members have entries that this one lacks, or have not been queried yet.
             clock.start = Instant::now();
             continue;
         }
@@ -127,7 +122,7 @@ pub async fn elections(group: Arc<Group>) {
             continue;
         }
         if metrics.state.is_leader() && !alone {
-            // Leads, but has lost its quorum: openraft keeps trying by itself, and nobody else can be asked.
+            // This leader has lost its quorum. openraft keeps retrying by itself, and there is nobody else to ask.
             clock.rests();
             continue;
         }
@@ -136,7 +131,7 @@ pub async fn elections(group: Arc<Group>) {
             continue;
         }
         if !at_once && !clock.is_due(group.hearing().timer()) {
-            // Another asked meanwhile, and stands first.
+            // Another member sent a pre-vote in the meantime, and goes first.
             continue;
         }
         tracing::info!(
@@ -192,14 +187,14 @@ async fn ask_all(group: &Group, membership: &Membership) -> bool {
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut answers = Vec::new();
-    // Not all: the leader that died answers nobody.
+    // Stop at a quorum, because a dead leader never responds.
     while !may_stand(group.raft_id(), own_last, voters, &answers) {
         match asked.next().await {
             Some(answer) => answers.extend(answer),
             None => return false,
         }
     }
-    // Answers take time, and the leader may have spoken since.
+    // The leader may have made contact while the responses were in flight.
     !group.hears_leader()
 }
 

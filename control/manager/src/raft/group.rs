@@ -25,10 +25,10 @@ use super::types::*;
 use crate::clock::{Clock, SwarmClock};
 use crate::rpc::wire::StateHash;
 
-/// A member that did not answer the leader for that long is unreachable.
+/// A member that has not responded to the leader for this long is unreachable.
 pub(super) const REACHABLE: Duration = Duration::from_secs(3);
 
-/// Who leads, as this manager sees it.
+/// The leader, as this manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     pub raft_id: u64,
@@ -46,7 +46,7 @@ impl Leader {
     }
 }
 
-/// Indexes of this manager's copy of the Raft log; 0: there is none yet.
+/// The term and indexes of this manager's Raft log. 0 means none yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogFigures {
     pub term: u64,
@@ -55,8 +55,7 @@ pub struct LogFigures {
     pub snapshot: u64,
 }
 
-/// This manager as a member of the Raft group. Pulses and proposals build on the group: [`super::pulse::Pulses`],
-/// [`super::propose::Proposer`].
+/// This manager as a member of the Raft group. Heartbeats ([`super::pulse::Pulses`]) and proposals ([`super::propose::Proposer`]) build on it.
 pub struct Group {
     raft: Raft,
     raft_id: u64,
@@ -68,7 +67,7 @@ pub struct Group {
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
     leader: watch::Sender<Option<Leader>>,
-    /// When this member last knew a leader; at first, when it was started.
+    /// When this member last knew a leader. Initially its start time.
     led_at: Mutex<Instant>,
 }
 
@@ -106,7 +105,7 @@ impl Group {
         }))
     }
 
-    /// Stops this member for good, until the agent starts it again. `reason` is shown to users.
+    /// Stops this member until the agent starts it again. `reason` is shown to users.
     pub(super) async fn halt(&self, reason: String) {
         self.halt.because(reason);
         self.shut_down().await;
@@ -119,7 +118,7 @@ impl Group {
         }
     }
 
-    /// Ends the Raft core once the store has stopped this member, and stops it if the core ended for a fault of its own.
+    /// Shuts down the Raft core once the store has halted this member. Conversely, halts the member if the core fails with a storage error.
     pub async fn watch_store(self: Arc<Self>) {
         let mut halted = self.halted();
         let mut metrics = self.raft.metrics();
@@ -145,7 +144,7 @@ impl Group {
         drop(metrics.wait_for(|metrics| metrics.running_state.is_err()).await);
     }
 
-    /// Whether this member stopped because its disk took no writes: it can be started again.
+    /// Whether this member stopped because its disk was not writable. It can then be restarted.
     pub fn is_stranded(&self) -> bool {
         self.halt.is_passing()
     }
@@ -155,7 +154,7 @@ impl Group {
         self.halt.subscribe()
     }
 
-    /// Makes a new group of this member alone. Fails if the store already belongs to a group.
+    /// Creates a new group with this member alone. Fails if the store already belongs to a group.
     pub async fn found(&self, address: &str) -> Result<(), GroupError> {
         let member = Member {
             node_id: self.node_id.clone(),
@@ -180,7 +179,7 @@ impl Group {
         &self.node_id
     }
 
-    /// The swarm's time: what is written to the log, and what is planned by.
+    /// The swarm's time, which is used for log entries and planning.
     pub fn clock(&self) -> &Arc<SwarmClock> {
         &self.clock
     }
@@ -210,12 +209,12 @@ impl Group {
         self.leader.subscribe()
     }
 
-    /// Whether this member leads and a quorum hears it: slow members do as well as others.
+    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Members that are slow to replicate count too.
     pub fn leads(&self) -> bool {
         self.is_heard(LEASE)
     }
 
-    /// Whether this member leads, and a quorum told it not longer ago that it hears it.
+    /// Whether this member is the leader, and a quorum has acknowledged it within `period`.
     pub fn is_heard(&self, period: Duration) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
@@ -233,7 +232,7 @@ impl Group {
         )
     }
 
-    /// The answer to "do you hear a leader?".
+    /// Whether this member is the leader, or has heard from one within the lease.
     pub fn hears_leader(&self) -> bool {
         self.leads() || self.hearing.within(LEASE)
     }
@@ -246,7 +245,7 @@ impl Group {
         self.raft.data_metrics().borrow().last_log
     }
 
-    /// The members as this one knows them.
+    /// The membership as this member knows it.
     pub fn membership(&self) -> Membership {
         self.raft
             .metrics()
@@ -256,7 +255,7 @@ impl Group {
             .clone()
     }
 
-    /// Raft ids that answer this leader; itself included.
+    /// The Raft ids of the members that respond to this leader, including its own.
     pub fn answering(&self) -> BTreeSet<u64> {
         self.peers
             .answering(REACHABLE)
@@ -265,12 +264,12 @@ impl Group {
             .collect()
     }
 
-    /// Whether the members in `present` can take a voter out, and are a quorum afterwards.
+    /// Whether the members in `present` can remove the voter `leaving`, and still form a quorum afterwards.
     pub fn keeps_quorum(&self, leaving: u64, present: &BTreeSet<u64>) -> bool {
         keeps_quorum(self.membership().get_joint_config(), leaving, present)
     }
 
-    /// Commits a change of the members. When a change is safe: `leader/members.rs`.
+    /// Commits a membership change. `leader/members.rs` decides when a change is safe.
     pub async fn change_members(
         &self,
         change: ChangeMembers<u64, Member>,
@@ -310,7 +309,7 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if heard.is_some_and(|term| term != metrics.current_term) {
-            // This member's log does not know the leader yet that it hears.
+            // The Raft core does not know this leader yet.
             return None;
         }
         let raft_id = metrics.current_leader?;
@@ -322,7 +321,7 @@ impl Group {
         })
     }
 
-    /// Keeps [`Group::leader`] true: at every change of the metrics, and as time passes without one.
+    /// Keeps [`Group::leader`] up to date, both on every metrics change and periodically.
     pub async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         loop {
@@ -353,7 +352,7 @@ fn config() -> Result<Config, Box<ConfigError>> {
     Config {
         cluster_name: "swarm".to_string(),
         heartbeat_interval: millis(HEARTBEAT),
-        // openraft's lease is its greatest election timeout; its own elections are off.
+        // openraft uses its max election timeout as the lease. Its own elections are disabled.
         election_timeout_min: millis(CORE_LEASE) - 1,
         election_timeout_max: millis(CORE_LEASE),
         max_payload_entries: 256,
@@ -377,7 +376,7 @@ impl Group {
         &self.history.past
     }
 
-    /// Every write to the Raft log takes so much longer from now on.
+    /// Adds `delay` to every later write to the Raft log.
     pub fn slow_disk(&self, delay: Duration) {
         self.history.log.slow_down(delay);
     }

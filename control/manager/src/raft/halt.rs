@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// Why this manager stopped, in words for users; nothing while it runs. Clones share it.
+/// The user-facing reason why this manager stopped, or none while it runs. Clones share it.
 #[derive(Clone, Default)]
 pub struct Halt(Arc<Inner>);
 
@@ -21,12 +21,12 @@ struct Inner {
 }
 
 impl Halt {
-    /// The first reason stays: later ones follow from it.
+    /// Halts the manager. Only the first reason is kept, because later ones follow from it.
     pub fn because(&self, reason: String) {
         self.set(reason, false);
     }
 
-    /// As [`Self::because`], but the agent starts this manager again when its disk takes writes.
+    /// Like [`Self::because`], but the agent restarts the manager once its disk is writable.
     pub fn for_now(&self, reason: String) {
         self.set(reason, true);
     }
@@ -53,7 +53,7 @@ impl Halt {
     }
 }
 
-/// Why a disk does not take what a manager has to store.
+/// Describes a failed disk write for users.
 pub fn unwritable(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "the disk is full".to_string(),

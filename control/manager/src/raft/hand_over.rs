@@ -14,12 +14,11 @@ use super::timing::{CORE_LEASE, LEASE};
 use super::types::*;
 use crate::rpc::channel::within;
 
-/// How long each step may take: writes that are under way, a member that catches up, its election.
+/// The timeout of each step: draining writes in flight, the successor's catch-up, and its election.
 const STEP: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Keeps a leader quiet while it hands over. The future of a hand-over may be dropped at any step: the leader's loops end as
-/// soon as the successor leads.
+/// Disables the leader's heartbeats during a transfer, and re-enables them on drop. The transfer's future may be dropped at any step, because the leader's loops end as soon as the successor leads.
 struct Quiet<'a> {
     group: &'a Group,
     has_yielded: &'a AtomicBool,
@@ -41,16 +40,16 @@ impl Drop for Quiet<'_> {
 
 #[derive(Default)]
 pub struct HandOver {
-    /// Shared by all writes on this leader. A hand-over holds the lock alone.
+    /// Each write on this leader holds this lock shared. A transfer holds it exclusively.
     writing: RwLock<()>,
-    /// A successor was asked to lead: what this member knows may be out of date from then on.
+    /// Set once a successor has been asked to lead. This member's state may be stale from then on.
     has_yielded: AtomicBool,
     /// The last term in which a successor was asked. Members may vote for the successor at any time from then on.
     yielded_term: AtomicU64,
 }
 
 impl HandOver {
-    /// Returns once another member leads; false where this one does not lead, or nobody took over.
+    /// Returns true once another member leads. False if this member is not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
         let others = group.membership().voter_ids().any(|id| id != group.raft_id());
         if !others || !group.leads() {
@@ -71,30 +70,30 @@ impl HandOver {
         is_done
     }
 
-    /// Whether a successor was asked, and the hand-over has not ended yet.
+    /// Whether a successor was asked, and the transfer has not ended yet.
     pub fn is_yielding(&self) -> bool {
         self.has_yielded.load(Ordering::Acquire)
     }
 
-    /// Whether a successor was asked in this term, whatever came of it.
+    /// Whether a successor was asked in this term, whatever the outcome.
     pub fn has_yielded_in(&self, term: u64) -> bool {
         self.yielded_term.load(Ordering::Acquire) == term
     }
 
-    /// Keeps a hand-over from beginning while a write is under way. `None`: a hand-over runs or waits.
+    /// Blocks transfers while a write is in flight. Returns `None` if a transfer is running or waiting.
     pub fn allow_write(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.writing.try_read().ok()
     }
 }
 
-/// Whether a member is to stay a manager. A successor that leaves or is demoted would only hand the lead back.
+/// Whether a member will remain a manager. A successor that leaves or is demoted would only transfer leadership back.
 fn stays(group: &Group, raft_id: u64) -> bool {
     let state = group.state().borrow().clone();
     let mut nodes = state.nodes.values();
     nodes.any(|node| node.raft_id == raft_id && node.spec.role() == Role::Manager && !node.has_left)
 }
 
-/// A voter in reach that stays and has the whole log. Nobody is waited for where none is in reach.
+/// Finds a reachable voter that remains a manager and has the complete log. Does not wait if none is reachable.
 async fn successor(group: &Group) -> Option<(u64, Member)> {
     let deadline = Instant::now() + STEP;
     while Instant::now() < deadline {
@@ -133,7 +132,7 @@ async fn ask_successor(group: &Group, raft_id: u64, member: &Member) -> bool {
     matches!(timeout(STEP, taken).await, Ok(Ok(_)))
 }
 
-/// The leader asks this member to lead: it stands at once, and says in its requests for votes that it was asked.
+/// Handles the leader's request to take over: campaigns at once, and marks the vote requests as a transfer.
 ///
 /// # Errors
 /// The Raft core does not run.

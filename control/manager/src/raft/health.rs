@@ -1,5 +1,4 @@
-//! Tracks which managers answer the leader, and how far joining managers have caught up. `docker node ls` shows both facts, so
-//! followers regularly fetch them from the leader.
+//! Tracks which managers respond to the leader, and how far joining managers have caught up. `docker node ls` shows both, so followers regularly fetch them from the leader.
 
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use crate::rpc::wire::HealthResponse;
 
 pub struct Health {
     group: Arc<Group>,
-    /// What the leader last told this follower about the members.
+    /// The leader's last report about the members.
     told: Mutex<HealthResponse>,
 }
 
@@ -23,7 +22,7 @@ impl Health {
         }
     }
 
-    /// Asks the leader now and then which members it reaches, while this one follows.
+    /// While this member is a follower, periodically asks the leader which members are reachable.
     pub async fn watch(self: Arc<Self>) {
         let mut rest = tokio::time::interval(REACHABLE / 2);
         loop {
@@ -42,7 +41,7 @@ impl Health {
         reply.is_leader.then_some(reply)
     }
 
-    /// Whether the leader hears the member.
+    /// Whether the leader can reach the member.
     pub fn reachable(&self, raft_id: u64) -> bool {
         if raft_id == self.group.raft_id() {
             return true;
@@ -53,7 +52,7 @@ impl Health {
         self.told.lock().reachable.contains(&raft_id)
     }
 
-    /// The percentage of the data that a joining manager has. `None`: the manager is no learner.
+    /// The percentage of the data that a joining manager has. `None` if the manager is not a learner.
     pub fn joining(&self, raft_id: u64) -> Option<u32> {
         self.group.membership().learner_ids().find(|id| *id == raft_id)?;
         let known = if self.group.leads() {

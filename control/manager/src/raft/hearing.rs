@@ -1,5 +1,4 @@
-//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record determines when the
-//! manager may vote or stand for election. `elect.rs` runs the elections.
+//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record determines when the manager may vote or campaign. `elect.rs` runs the elections.
 
 use std::time::Duration;
 
@@ -8,8 +7,7 @@ use tokio::time::Instant;
 
 use super::types::*;
 
-/// What this member hears of leaders, and what it promised to candidates. One lock for both: a leader that was told that it is heard
-/// relies on it that this member votes for nobody else as long as the lease lasts.
+/// This member's contact with leaders, and its promises to candidates. One lock covers both, because an acknowledged leader relies on this member not voting for anybody else during the lease.
 #[derive(Default)]
 pub struct Hearing {
     heard: Mutex<Heard>,
@@ -17,21 +15,21 @@ pub struct Hearing {
 
 #[derive(Default)]
 struct Heard {
-    /// Who spoke last, by its term, and when.
+    /// The term and time of the last leader contact.
     leader: Option<(u64, Instant)>,
-    /// The term of a leader that said in its last pulse that no quorum hears it.
+    /// The term of a leader whose last heartbeat said that it has no quorum.
     lacks_quorum: Option<u64>,
     /// When this member started again. The member may have promised a leader its lease just before.
     restarted: Option<Instant>,
-    /// When the election timer last started anew.
+    /// When the election timer was last reset.
     timer: Option<Instant>,
-    /// This member voted or stood in this term: leaders of earlier ones are none any more.
+    /// The latest term in which this member voted or campaigned. Leaders of earlier terms are rejected.
     given_up_before: u64,
-    /// This member stands, and does not know yet in which term.
+    /// This member is campaigning, and does not know the term yet.
     stands: bool,
-    /// This member is asking the others whether it may stand.
+    /// This member is running a pre-vote.
     asks: bool,
-    /// It has let another stand first since it heard a leader.
+    /// This member has deferred to another candidate since the last leader contact.
     has_let_stand: bool,
 }
 
@@ -48,22 +46,22 @@ impl Hearing {
         }
     }
 
-    /// Notes what the leader of a term says about its quorum. A leader without a quorum does not count as the swarm's leader.
+    /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the swarm's leader.
     pub fn note_quorum(&self, term: u64, lacks_quorum: bool) {
         self.heard.lock().lacks_quorum = lacks_quorum.then_some(term);
     }
 
-    /// Whether this member has voted or stood in no term after `term`.
+    /// Whether this member has not voted or campaigned in any term after `term`.
     pub fn stays_with(&self, term: u64) -> bool {
         self.heard.lock().stays_with(term)
     }
 
-    /// Whether this member may have promised a leader to vote for nobody else now.
+    /// Whether this member may currently owe a leader the promise not to vote for anybody else.
     pub fn is_bound(&self, lease: Duration) -> bool {
         self.heard.lock().is_bound(lease)
     }
 
-    /// The leader of a term spoke. False: this member has given it up.
+    /// Records contact with the leader of `term`. Returns false if this member no longer accepts that term.
     pub fn heard(&self, term: u64) -> bool {
         let mut heard = self.heard.lock();
         if !heard.stays_with(term) {
@@ -76,7 +74,7 @@ impl Hearing {
         true
     }
 
-    /// To be asked before this member votes in a term. False: a leader spoke within the lease, and this member stays with it.
+    /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's lease.
     pub fn gives_up(&self, term: u64, lease: Duration) -> bool {
         let mut heard = self.heard.lock();
         if heard.is_bound(lease) {
@@ -86,7 +84,7 @@ impl Hearing {
         true
     }
 
-    /// To be asked before this member stands; then [`Self::stands_in`] must follow.
+    /// Must be called before this member campaigns. If it returns true, [`Self::stands_in`] must follow.
     pub fn may_stand(&self, lease: Duration) -> bool {
         let mut heard = self.heard.lock();
         if heard.within(lease) {
@@ -102,9 +100,7 @@ impl Hearing {
         heard.given_up_before = heard.given_up_before.max(term);
     }
 
-    /// Another member asks whether it may stand. Two that stand at the same time take each other's votes away, so this one lets
-    /// it stand first; of two that ask at the same time, the one with the longer log, or else the greater Raft id, stands. Once only
-    /// until a leader is heard: one that cannot win must not keep others from standing.
+    /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers only once until the next leader contact, so that a member that cannot win does not block the others.
     pub fn lets_stand(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
         let mut heard = self.heard.lock();
         let goes_first = if heard.asks { other > own } else { other.0 >= own.0 };
@@ -118,17 +114,17 @@ impl Hearing {
         self.heard.lock().asks = asks;
     }
 
-    /// Somebody was voted for: give it time to win.
+    /// Resets the election timer after a vote, to give the candidate time to win.
     pub fn voted(&self) {
         self.heard.lock().timer = Some(Instant::now());
     }
 
-    /// Whether a leader spoke not longer ago than that.
+    /// Whether there was leader contact within `period`.
     pub fn within(&self, period: Duration) -> bool {
         self.heard.lock().within(period)
     }
 
-    /// The term of the leader that spoke last, if that was not longer ago and the leader has a quorum.
+    /// The last leader's term, if it made contact within `period` and has a quorum.
     pub fn leader_within(&self, period: Duration) -> Option<u64> {
         let heard = self.heard.lock();
         let (term, _) = heard.leader.filter(|_| heard.within(period))?;

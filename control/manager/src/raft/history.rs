@@ -23,7 +23,7 @@ pub struct History {
     pub hashes: Hashes,
     /// States that are to be hashed.
     pub due: watch::Receiver<Arc<ClusterState>>,
-    /// The vote of the last leader whose requests were compared with all that was committed before it.
+    /// The vote of the last leader whose requests were checked against all earlier commits.
     met: Mutex<Option<Vote>>,
     snapshot_bytes: Arc<AtomicU64>,
 }
@@ -52,7 +52,7 @@ impl History {
         !is_new && self.past.may_lead(last)
     }
 
-    /// This member had `confirmed` and has less.
+    /// Records a disk rollback: this member once had the entry `confirmed`, and no longer has it.
     pub fn note_setback(&self, confirmed: LogId) {
         let has = self.last();
         if self.past.note_setback(confirmed, has) {
@@ -64,7 +64,7 @@ impl History {
         }
     }
 
-    /// The file outside the store may know more than the store.
+    /// Detects a rollback by comparing the log with the high-water mark, which is kept outside the store.
     pub(super) fn compare_with_past(&self) {
         if let Some(lost) = self.past.lost(self.last()) {
             self.note_setback(lost);
@@ -76,7 +76,7 @@ impl History {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the requests of the leader with this vote were compared with all that was committed before that leader.
+    /// Whether the requests of the leader with this vote have been checked against all earlier commits.
     pub fn has_met(&self, vote: Vote) -> bool {
         *self.met.lock() == Some(vote)
     }
@@ -86,7 +86,7 @@ impl History {
     }
 }
 
-/// Hashes that are remembered and told.
+/// The number of hashes that are kept and reported.
 const KEPT: usize = 8;
 
 /// The last hashes by index.

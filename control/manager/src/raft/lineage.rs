@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::types::LogId;
 
-/// Leaders remembered at most. Of older entries it is not known any more who wrote them.
+/// The max number of leaders remembered. The leaders of older entries are unknown.
 const LEADERS: usize = 4096;
 
 /// Cheap to clone.
@@ -28,7 +28,7 @@ impl Lineage {
         }
     }
 
-    /// The next entry was applied.
+    /// Records the next applied entry.
     pub fn push(&mut self, id: LogId) {
         self.last = Some(id);
         let is_known = self.firsts.last().map(|first| first.leader_id) == Some(id.leader_id);
@@ -60,14 +60,14 @@ impl Lineage {
         Some(LogId::new(first.leader_id, index))
     }
 
-    /// Whether another entry was applied in this one's place.
+    /// Whether a different entry was applied at this index.
     pub fn contradicts(&self, id: LogId) -> bool {
         self.at(id.index).is_some_and(|own| own != id)
     }
 
-    /// The first index that both know and where they differ.
+    /// The first index that both lineages know, and at which they differ.
     pub fn first_difference(&self, other: &Lineage) -> Option<u64> {
-        // Between two leaders' first entries nothing changes.
+        // Lineages can start to differ only at a leader's first entry.
         let borders = self.firsts.iter().chain(other.firsts.iter());
         borders
             .map(|first| first.index)

@@ -33,10 +33,10 @@ use writer::{Op, Writer};
 pub use disk::{LogError, WAY_BACK};
 pub use peek::Peek;
 
-/// How often is looked whether a stopped member has let go of its store, and the pause between: twenty seconds.
+/// Attempts to open a store that a stopped member may still hold. With the delay below, 20 seconds in total.
 const LOOKS: u32 = 400;
 const PAUSE: Duration = Duration::from_millis(50);
-/// Bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
+/// The max bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
 const APPEND: u64 = 1 << 20;
 
 /// openraft's log store. Clones read the same log.
@@ -49,8 +49,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log and checks all of it: every page, every seal, no hole. With `must_exist` an absent file is an error
-    /// instead of a new log. Blocking.
+    /// Opens the log, verifies every page and every encrypted record, and checks for gaps. With `must_exist`, a missing file is an error instead of a new log. Blocking.
     pub fn open(path: &Path, sealer: Arc<Sealer>, must_exist: bool) -> Result<LogStore, LogError> {
         let is_new = file::is_missing_or_empty(path)?;
         if must_exist && is_new {
@@ -99,8 +98,7 @@ impl LogStore {
         self.snapshot_end = Some(snapshot_end);
     }
 
-    /// As [`Self::open`] of a log that must exist, once the member that was just stopped has let go of it: a request that is
-    /// under way may hold it for a moment. Blocking.
+    /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has released it. A request in flight may hold it for a moment. Blocking.
     pub fn open_released(path: &Path, sealer: &Arc<Sealer>) -> Result<LogStore, LogError> {
         for _ in 0..LOOKS {
             match Self::open(path, sealer.clone(), true) {
@@ -119,17 +117,17 @@ impl LogStore {
         self.shared.purged()
     }
 
-    /// What this member voted for last. Blocking.
+    /// This member's last vote. Blocking.
     pub fn vote(&self) -> Result<Option<Vote>, LogError> {
         Ok(self.shared.meta::<VoteRecord>(VOTE)?.map(Vote::from))
     }
 
-    /// Says when this log stops its manager.
+    /// The handle through which this log halts its manager.
     pub fn halt(&self) -> Halt {
         self.shared.halt.clone()
     }
 
-    /// A look into the log that does not hold it.
+    /// A reader that does not keep the log open.
     pub fn peek(&self) -> Peek {
         Peek::new(&self.shared)
     }
@@ -157,12 +155,12 @@ impl LogStore {
         })
     }
 
-    /// The first entries of a range that fit into `limit` bytes, and one entry at least. The disk is read on another thread.
+    /// Returns the first entries of a range that fit into `limit` bytes, but at least one. The disk is read on another thread.
     async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
-        // Pending before stored: an entry that leaves `pending` meanwhile is stored already.
+        // Read `pending` first: an entry that leaves it in the meantime is already stored.
         let mut entries = Vec::new();
         fill(
             &mut entries,

@@ -54,7 +54,7 @@ pub enum MachineError {
     Task(#[source] tokio::task::JoinError),
 }
 
-/// Where the snapshot lies, and how it is sealed.
+/// The snapshot's location and encryption.
 #[derive(Clone)]
 struct SnapshotFile {
     path: PathBuf,
@@ -76,16 +76,16 @@ pub struct Machine {
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
     lineage: watch::Sender<Lineage>,
-    /// States that are to be hashed, and the time of the last command.
+    /// States that are to be hashed. `time` is the timestamp of the last command.
     due: watch::Sender<Arc<ClusterState>>,
     time: Timestamp,
     file: SnapshotFile,
-    /// The newest level that this manager knows.
+    /// The newest feature level that this manager supports.
     newest_level: u32,
 }
 
 impl Machine {
-    /// Starts from the snapshot, if there is one. A manager that does not know the swarm's level does not start. Blocking.
+    /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature level. Blocking.
     pub fn open(
         path: &Path,
         sealer: Arc<Sealer>,
@@ -120,7 +120,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// A state of a later level means something else to this version.
+    /// Rejects a state of a later feature level, which this version would misinterpret.
     fn check_level(&self, state: &ClusterState) -> Result<(), MachineError> {
         match state.level() {
             level if level > self.newest_level => Err(MachineError::Level {
@@ -131,7 +131,7 @@ impl Machine {
         }
     }
 
-    /// Why nothing is applied any more. The Raft core stops with this error.
+    /// Halts the manager because nothing more can be applied. The Raft core stops with this error.
     fn halted(&self, error: &MachineError) {
         self.file.halt.because(error.to_string());
     }
@@ -141,7 +141,7 @@ impl Machine {
         self.published.subscribe()
     }
 
-    /// Who wrote what was applied. What the state holds is in it already.
+    /// Which leader wrote each applied entry. Updated before the state is published.
     pub fn lineage(&self) -> watch::Receiver<Lineage> {
         self.lineage.subscribe()
     }
@@ -151,7 +151,7 @@ impl Machine {
         self.due.subscribe()
     }
 
-    /// The size of the snapshot, now and later.
+    /// A live counter of the snapshot's size in bytes.
     pub fn snapshot_bytes(&self) -> Arc<AtomicU64> {
         self.file.bytes.clone()
     }
@@ -216,7 +216,7 @@ impl Machine {
     }
 }
 
-/// What a snapshot holds.
+/// Decodes a snapshot's state and lineage.
 fn read(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError> {
     let body = BodyRecord::decode(record.body.as_slice()).map_err(MachineError::Record)?;
     let firsts = body.firsts.into_iter().map(LogId::from).collect();
@@ -258,7 +258,7 @@ impl SnapshotFile {
     }
 }
 
-/// Does work that grows with the state on another thread.
+/// Runs work whose cost grows with the state on a blocking thread.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MachineError> + Send + 'static,
 ) -> Result<T, MachineError> {
@@ -383,10 +383,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-/// Hashes are taken once in so much of the commands' time, so all members take them at the same entries.
+/// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same entries.
 const PERIOD: Timestamp = 60_000_000_000;
 
-/// Whether a hash is due with a command of that time. `last`: the one before.
+/// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's.
 fn is_due(last: Timestamp, now: Timestamp) -> bool {
     last / PERIOD != now / PERIOD
 }

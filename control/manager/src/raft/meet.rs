@@ -19,11 +19,11 @@ use crate::rpc::wire::PeerAddresses;
 use crate::rpc::wire::raft_client::RaftClient;
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// An ordinary election takes less.
+/// Discovery starts after this long without a leader. A normal election takes less.
 const LEADERLESS: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs for ever.
+/// Never returns.
 pub async fn meet(group: Arc<Group>) {
     loop {
         sleep(PAUSE).await;
@@ -38,7 +38,7 @@ pub async fn meet(group: Arc<Group>) {
     }
 }
 
-/// Asks each member at its known address, and then the silent members at all other addresses.
+/// Contacts each member at its known address, and then tries all other addresses for those that did not respond.
 async fn look(group: &Group, all: &[Member]) {
     let moves = group.peers().dialer().moves();
     let others: Vec<&Member> = all.iter().filter(|m| m.node_id != group.node_id()).collect();
@@ -62,7 +62,7 @@ async fn look(group: &Group, all: &[Member]) {
     join_all(asked).await;
 }
 
-/// Returns the member's address, if the member answers at `place`.
+/// Returns the member's address, if the member responds at `place`.
 async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
     let dialer = group.peers().dialer();
     let mut client = RaftClient::new(dialer.channel(place, &member.node_id).ok()?);
@@ -72,7 +72,7 @@ async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
     Some(reply.address)
 }
 
-/// Answers another manager that says where it is.
+/// Handles another manager's address announcement.
 pub fn met(group: &Group, caller: &Subject, told: &PeerAddresses) -> PeerAddresses {
     let membership = group.membership();
     let member = membership.get_node(&caller.raft_id);

@@ -34,35 +34,35 @@ use crate::rpc::wire::raft_client::RaftClient;
 use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{self, AppendOutcome};
 
-/// Bytes of a snapshot in one message. The slowest link takes one message in a second.
+/// Max bytes of snapshot data per message. The slowest supported link transfers one message per second.
 const CHUNK: usize = 64 << 10;
-/// Entries of fewer bytes are sent without asking whether the member has them.
+/// An append of up to this many bytes is sent without first checking whether the member already has the entries.
 const SMALL_APPEND: u64 = 16 << 10;
-/// How long a member may take for a call that carries nothing: its disk may be busy.
+/// Timeout for a call without payload. It is generous because the member's disk may be busy.
 const SLOWEST_ANSWER: Duration = Duration::from_secs(10);
-/// Bytes that a member must be able to take in a second.
+/// Minimum throughput that a member must sustain, in bytes per second.
 const SLOWEST_LINK: u64 = 64 << 10;
-/// A member that answers nothing for so long, no pulse either, has lost what is under way.
+/// A call in flight is considered lost if the member responds to nothing for this long, not even to heartbeats.
 const SILENT: Duration = Duration::from_secs(3);
-/// How long a member that cannot be reached is left alone.
+/// Delay before retrying an unreachable member.
 const BACKOFF: Duration = Duration::from_millis(200);
 
-/// Channels to the members, and when each last answered.
+/// Holds the gRPC channels to the other members, and tracks when each member last responded.
 pub struct Peers {
     calls: Channels,
-    /// For entries and snapshots.
+    /// Channels for log entries and snapshots.
     bulk: Channels,
-    /// For the leader's pulse and what members ask each other before an election ([`super::pulse`]).
+    /// Channels for the leader's heartbeats and for pre-votes ([`super::pulse`]).
     pulses: Channels,
     answered: Mutex<BTreeMap<u64, Instant>>,
-    /// Of each member that hears this leader: in which term, and when the pulse was sent that it answered.
+    /// The latest heartbeat that each member acknowledged: its term and the time it was sent.
     hearing: Mutex<BTreeMap<u64, (u64, Instant)>>,
-    /// Of each member that gets a snapshot: how many bytes its connection has taken, and when the last ones.
+    /// Snapshot progress per member: the bytes handed to its connection so far, and the time of the latest chunk.
     snapshots: Mutex<BTreeMap<u64, (u64, Instant)>>,
-    /// The term in which this member stands because the leader asked it to; 0 before.
+    /// The term in which this member campaigns because of a leadership transfer, or 0 if there has been none.
     asked_term: AtomicU64,
     confirmed: Confirmed,
-    /// The bytes of all entries that were sent.
+    /// Total size of all entries sent, in bytes.
     #[cfg(test)]
     pub(crate) sent: AtomicU64,
 }
@@ -116,19 +116,19 @@ impl Peers {
         }
     }
 
-    /// For connections that are not shared.
+    /// Returns the dialer, for callers that need a dedicated connection.
     pub fn dialer(&self) -> &Dialer {
         &self.calls.dialer
     }
 
-    /// Dials anew from now on: members refuse calls on a connection once the certificate that it was made with has expired.
+    /// Drops all cached channels, so that later calls reconnect. Members refuse calls on a connection whose certificate has expired.
     pub fn dial_anew(&self) {
         for channels in [&self.calls, &self.bulk, &self.pulses] {
             channels.open.lock().clear();
         }
     }
 
-    /// Only for the thread of the pulses: a channel's work is done where it was first asked for.
+    /// Call this only on the heartbeat thread: a channel's I/O runs on the runtime that first requested the channel.
     pub fn pulse(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
         Ok(RaftClient::new(self.pulses.to(member)?))
     }
@@ -137,7 +137,7 @@ impl Peers {
         Ok(RaftClient::new(self.calls.to(member)?))
     }
 
-    /// For what may be large.
+    /// Returns a client for messages that may be large.
     fn bulk(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
         let client = RaftClient::new(self.bulk.to(member)?);
         Ok(client
@@ -160,14 +160,14 @@ impl Peers {
         Ok(ReverseTunnelClient::new(self.calls.to(member)?))
     }
 
-    /// Asks a member what it hears of a leader, without standing for election. `None`: no answer in time.
+    /// Asks a member whether it has a leader, without starting an election. Returns `None` if it does not respond in time.
     pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
         let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
         let reply = timely(deadline, request, |request| client.pre_vote(request));
         reply.await.ok()
     }
 
-    /// Asks a member for its time and, if it leads, for the members that answer. `leaving`: see [`wire::HealthRequest`].
+    /// Asks a member for its clock time and, if it is the leader, for the reachable members. For `leaving`, see [`wire::HealthRequest`].
     pub async fn health(
         &self,
         member: &Member,
@@ -179,7 +179,7 @@ impl Peers {
         reply.await.ok()
     }
 
-    /// Members that answered a Raft RPC of ours not longer ago than `within`.
+    /// Returns the members that responded to one of our Raft RPCs within the given time.
     pub fn answering(&self, within: Duration) -> Vec<u64> {
         let now = Instant::now();
         self.answered
@@ -190,7 +190,7 @@ impl Peers {
             .collect()
     }
 
-    /// Members that hear the leader of this term, by a pulse that was sent not longer ago than `within`.
+    /// Returns the members that acknowledged a heartbeat of `term` that was sent within the given time.
     pub fn hearing(&self, term: u64, within: Duration) -> Vec<u64> {
         let now = Instant::now();
         self.hearing
@@ -201,7 +201,7 @@ impl Peers {
             .collect()
     }
 
-    /// Requests for votes of this term say that the leader hands over.
+    /// Marks the vote requests of `term` as part of a leadership transfer.
     pub fn stand_as_asked(&self, term: u64) {
         self.asked_term.store(term, Ordering::Release);
     }
@@ -210,18 +210,18 @@ impl Peers {
         self.answered.lock().insert(raft_id, Instant::now());
     }
 
-    /// When a member last answered, or took a part of a snapshot. Pulses may get lost on a link that a snapshot fills.
+    /// Returns when a member last responded or accepted a snapshot chunk. Chunks count because heartbeats may be lost while a snapshot saturates the link.
     pub fn last_sign(&self, raft_id: u64) -> Option<Instant> {
         let answered = self.answered.lock().get(&raft_id).copied();
         answered.max(self.snapshots.lock().get(&raft_id).map(|(_, at)| *at))
     }
 
-    /// The bytes of the last snapshot that were sent to a member.
+    /// Returns how many bytes of the latest snapshot have been sent to a member.
     pub(super) fn snapshot_sent(&self, raft_id: u64) -> u64 {
         self.snapshots.lock().get(&raft_id).map_or(0, |(bytes, _)| *bytes)
     }
 
-    /// Returns when the member has answered nothing for [`SILENT`], no pulse either.
+    /// Completes once the member has responded to nothing for [`SILENT`], not even to heartbeats.
     async fn silence(&self, raft_id: u64) {
         let start = Instant::now();
         loop {
@@ -234,7 +234,7 @@ impl Peers {
         }
     }
 
-    /// Answers may overtake each other.
+    /// Records a heartbeat acknowledgement. Keeps the newest one, because responses may arrive out of order.
     pub(super) fn note_hearing(&self, raft_id: u64, term: u64, sent: Instant) {
         let mut hearing = self.hearing.lock();
         let last = hearing.entry(raft_id).or_insert((term, sent));
@@ -242,12 +242,12 @@ impl Peers {
     }
 }
 
-/// The way to one member, for openraft.
+/// openraft's connection to one member.
 pub struct Connection {
     peers: Arc<Peers>,
     target: u64,
     member: Member,
-    /// The end of the member's log was found: the member lacks all further entries.
+    /// Whether the end of the member's log has been found. If so, the member lacks all later entries.
     has_found_end: bool,
 }
 
@@ -266,8 +266,7 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
 
 type RpcError<E = RaftError<u64>> = RPCError<u64, Member, E>;
 
-/// A member that does not serve us is left alone for a while: a connection it refuses must not be tried in a tight loop.
-/// One that was only slow is asked again at once.
+/// Maps a gRPC status to openraft's error. A timeout is retried at once. Any other error causes a backoff, so that a refused connection is not retried in a tight loop.
 fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
     match status.code() {
         Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
@@ -275,14 +274,13 @@ fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
     }
 }
 
-/// How long a member may take for so many bytes.
+/// Returns the timeout for a call that carries `bytes` of payload.
 pub fn patience(bytes: u64) -> Duration {
     SLOWEST_ANSWER + Duration::from_secs(bytes / SLOWEST_LINK)
 }
 
 impl Connection {
-    /// Awaits the answer to what may be large. A member that is late or silent is dialled anew for the next call: TCP may take minutes
-    /// to notice that a link works again.
+    /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next call reconnects: TCP may take minutes to notice that a link works again.
     async fn answer<T>(
         &self,
         deadline: Duration,
@@ -343,8 +341,7 @@ impl Connection {
 }
 
 impl RaftNetwork<TypeConfig> for Connection {
-    /// A new leader looks for the end of a member's log by sending entries, from the middle of its own log on. It commits
-    /// nothing meanwhile. So empty appends first ask whether the member has large entries, and the entry before them.
+    /// A new leader searches for the end of a member's log by sending entries, starting from the middle of its own log, and commits nothing meanwhile. So before sending a large batch, this probes with empty appends whether the member already has the batch, and whether it has the entry before the batch.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -394,7 +391,7 @@ impl RaftNetwork<TypeConfig> for Connection {
             to: self.target,
         };
         let (peers, target) = (self.peers.clone(), self.target);
-        // The connection asks for the next chunk when the member has made room for it.
+        // The connection polls for the next chunk only when the member's flow control allows it.
         let rest = stream::iter((0..data.len()).step_by(CHUNK)).map(move |start| {
             peers
                 .snapshots

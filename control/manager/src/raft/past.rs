@@ -1,9 +1,7 @@
 //! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for a candidate that has
 //! this entry. Contains the notice "the disk of this manager was set back".
 //!
-//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had confirmed. Its vote could
-//! then elect a leader that never had those entries. So each manager learns the newest committed entry from a file outside its store,
-//! from the other managers and from the nodes (`recall.rs`).
+//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had acknowledged. Its vote could then elect a leader that never had those entries. So each manager learns this commit high-water mark from a file outside its store, from the other managers and from the nodes (`recall.rs`).
 
 use std::path::{Path, PathBuf};
 
@@ -16,14 +14,14 @@ use tokio::sync::watch;
 use super::types::{LogId, Vote};
 use crate::ca::identity::{IdentityError, write_private};
 
-/// Name of the file, in the node's state directory: a restored store is noticed by it, a restored disk by the others only.
+/// Name of the file in the node's state directory. The file reveals a restored store. If the entire disk was restored, only other managers and nodes can reveal that.
 pub const FILE: &str = "reached.json";
 
-/// What is known to be committed.
+/// The newest log position that is known to be committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     entry: Option<LogId>,
-    /// From nodes, who know no more than this of an entry.
+    /// The highest index reported by nodes. Nodes know only an entry's index, not its term.
     index: u64,
 }
 
@@ -36,7 +34,7 @@ impl Known {
         self.index = self.index.max(index);
     }
 
-    /// Whether a log with that end has all of it.
+    /// Whether a log that ends at `last` contains everything that is known to be committed.
     pub fn is_in(&self, last: Option<LogId>) -> bool {
         last >= self.entry && last.map_or(0, |last| last.index) >= self.index
     }
@@ -45,7 +43,7 @@ impl Known {
         self.entry
     }
 
-    /// Index of the last entry.
+    /// Returns the highest index that is known to be committed.
     pub fn index(&self) -> u64 {
         self.entry.map_or(0, |entry| entry.index).max(self.index)
     }
@@ -55,36 +53,36 @@ impl Known {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Reached {
     raft_id: u64,
-    /// Of the last entry that is known to be committed: term and Raft id of its leader, and its index.
+    /// `term`, `leader` (a Raft id) and `index` identify the newest entry that is known to be committed.
     term: u64,
     leader: u64,
     index: u64,
-    /// The index of the last committed entry that this manager had itself. Others may have told it of later entries.
+    /// Index of the newest committed entry that this manager stored itself. It may have learned of later entries from others.
     own_index: u64,
-    /// Term and Raft id that this manager voted for last.
+    /// `vote_term` and `vote_leader` (a Raft id) are this manager's latest vote.
     vote_term: u64,
     vote_leader: u64,
 }
 
-/// This manager's data was older than what it had confirmed.
+/// A detected rollback: this manager's store lacks entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setback {
-    /// Index of the last entry that it had confirmed.
+    /// Index of the last entry that the manager had acknowledged.
     pub had: u64,
-    /// Index of the last entry in its store.
+    /// Index of the last entry in the manager's store.
     pub has: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum PastError {
-    #[error("encode how far this manager had been")]
+    #[error("encode the commit high-water mark")]
     Encode(#[source] serde_json::Error),
-    #[error("write down how far this manager had been")]
+    #[error("write the commit high-water mark")]
     Write(#[source] IdentityError),
 }
 
 impl Setback {
-    /// For users. `last`: where the log ends now.
+    /// Returns the notice for users. `last` is the current end of the log.
     pub fn text(&self, last: Option<LogId>) -> String {
         let (had, has) = (self.had, self.has);
         let begin = format!(
@@ -103,14 +101,13 @@ pub struct Past {
     raft_id: u64,
     known: Mutex<Known>,
     written: Mutex<Option<Reached>>,
-    /// Whether the others were asked since the start: before that, this manager votes for nobody.
+    /// Whether the other managers have been queried since startup. Until then, this manager grants no votes.
     has_asked: watch::Sender<bool>,
     setback: watch::Sender<Option<Setback>>,
 }
 
 impl Past {
-    /// Reads the file beside the store in `directory`. One that is damaged is as good as none: the others are asked, too.
-    /// `forgets`: what was lost is given up (`--force-new-cluster`). Blocking.
+    /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other managers are queried too. `discard` drops the mark and so gives up any lost entries (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, forgets: bool) -> Past {
         let path = file_of(directory);
         let written = match disk::read(&path) {
@@ -120,7 +117,7 @@ impl Past {
             Err(error) => {
                 tracing::warn!(
                     path = %path.display(), error = %chain(&error),
-                    "cannot read how far this manager had been"
+                    "cannot read the commit high-water mark"
                 );
                 None
             }
@@ -142,15 +139,14 @@ impl Past {
         }
     }
 
-    /// What this manager voted for last, as the file has it.
+    /// Returns this manager's latest vote, as recorded in the file.
     pub fn vote(&self) -> Option<Vote> {
         self.written
             .lock()
             .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
     }
 
-    /// The newest committed entry, if the file shows that this manager had more than a log that ends with `last`. A manager that has
-    /// only lagged behind has lost nothing.
+    /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`. A manager that merely lags behind has lost nothing.
     pub fn lost(&self, last: Option<LogId>) -> Option<LogId> {
         let reached = (*self.written.lock())?;
         let had_more = reached.own_index > last.map_or(0, |last| last.index);
@@ -161,17 +157,17 @@ impl Past {
         *self.known.lock()
     }
 
-    /// Somebody knows that this entry is committed.
+    /// Records that `entry` is known to be committed.
     pub fn hear(&self, entry: Option<LogId>) {
         self.known.lock().hear(entry);
     }
 
-    /// A node has seen the state at this index.
+    /// Records that a node has seen the state at `index`.
     pub fn hear_index(&self, index: u64) {
         self.known.lock().hear_index(index);
     }
 
-    /// Whether one whose log ends there may lead, as far as this manager knows.
+    /// Whether a candidate whose log ends at `last` may become leader, as far as this manager knows.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         *self.has_asked.borrow() && self.known().is_in(last)
     }
@@ -188,7 +184,7 @@ impl Past {
         self.setback.subscribe()
     }
 
-    /// This manager had confirmed the entry `had` and has less. True when that is news.
+    /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if no rollback was recorded before.
     pub fn note_setback(&self, had: LogId, has: Option<LogId>) -> bool {
         self.hear(Some(had));
         let setback = Setback {
@@ -202,11 +198,10 @@ impl Past {
         })
     }
 
-    /// Writes down what is known to be committed, with `entry`, which this manager has on disk, and what it voted for.
-    /// Blocking.
+    /// Persists the high-water mark and `vote`. `entry` is the newest committed entry that this manager has on disk. Blocking.
     ///
     /// # Errors
-    /// When the file cannot be written; the old one stays.
+    /// Fails if the file cannot be written. The old file is then kept.
     pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), PastError> {
         self.hear(entry);
         let known = self.known().entry.unwrap_or_default();
@@ -244,14 +239,14 @@ fn parse(path: &Path, bytes: &[u8]) -> Option<Reached> {
         Err(error) => {
             tracing::warn!(
                 path = %path.display(), error = %chain(&error),
-                "the file that says how far this manager had been is damaged"
+                "the file with the commit high-water mark is damaged"
             );
             None
         }
     }
 }
 
-/// The file that belongs to the store in `directory`.
+/// Returns the path of the file for the store in `directory`.
 pub fn file_of(directory: &Path) -> PathBuf {
     directory.with_file_name(FILE)
 }

@@ -23,50 +23,49 @@ use super::types::*;
 use crate::rpc::channel::within;
 use crate::rpc::wire::ProposeRequest;
 
-/// How long a request may take, the wait for a new leader included: as long as in Swarm (moby daemon/cluster,
-/// `swarmRequestTimeout`).
+/// Timeout of a request, including the wait for a new leader. Same as in Swarm (moby daemon/cluster, `swarmRequestTimeout`).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Once there was no leader for so long, nobody begins to wait for one (swarmkit manager/state/raft, `lostQuorumTimeout`).
+/// After this long without a leader, new requests fail at once instead of waiting (swarmkit manager/state/raft, `lostQuorumTimeout`).
 const LONG_WITHOUT: Duration = Duration::from_secs(10);
 pub const RETRY: Duration = Duration::from_millis(50);
 
-/// What became of one try to write.
+/// The outcome of one write attempt.
 enum Try {
     Applied(Applied),
-    /// Nothing happened: the one asked does not lead, or was not reached.
+    /// Nothing was written: the target is not the leader, or was unreachable.
     NotThere,
-    /// The leader was lost before it answered: the command may be applied, or may be yet.
+    /// The leader was lost before it responded. The command may have been applied, or may be applied later.
     Unknown,
 }
 
-/// Swarm's texts.
+/// Error messages copied from Swarm.
 pub const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
 pub const LAST_MANAGER: &str = "attempting to demote the last manager of the swarm";
 
-/// Why a proposal or read was not answered.
+/// Why a proposal or read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// Apply refused it; nothing changed.
+    /// The state machine refused the command. Nothing changed.
     #[error("{}", .0.message)]
     Refused(Refused),
     #[error(
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
-    /// The outcome is unknown: it may still be applied.
+    /// The outcome is unknown: the command may still be applied.
     #[error("the leader did not answer (after {0} ms): the change may still take effect")]
     Timeout(u64),
     #[error("this manager is shutting down")]
     Stopped,
-    /// No manager in reach has all changes.
+    /// No reachable manager has all committed changes.
     #[error("{0}")]
     Behind(String),
-    /// It must not take part any more (`crate::raft::halt`).
+    /// This manager has halted and must no longer take part in Raft (`crate::raft::halt`).
     #[error("the manager of this node has stopped: {0}")]
     Halted(String),
 }
 
-/// The way into the Raft log, whoever leads.
+/// Submits writes and reads to the current leader, whichever manager that is.
 pub struct Proposer {
     group: Arc<Group>,
     pulses: Arc<Pulses>,
@@ -90,19 +89,17 @@ impl Proposer {
         &self.group
     }
 
-    /// Makes another manager the leader. Writes wait meanwhile. False: this manager does not lead, or nobody took over.
+    /// Transfers leadership to another manager. Writes wait meanwhile. Returns false if this manager is not the leader, or if no other manager took over.
     pub async fn hand_over(&self) -> bool {
         self.hand_over.run(&self.group).await
     }
 
-    /// Whether a successor was asked, and the hand-over has not ended yet.
+    /// Whether a successor has been asked to take over and the leadership transfer is still in progress.
     pub fn is_yielding(&self) -> bool {
         self.hand_over.is_yielding()
     }
 
-    /// Commits a change through the leader, and waits until this manager has applied the change. Tries again until somebody answers:
-    /// the state knows the command by its ticket and applies it once
-    /// ([`skep_orchestrator::answers`]).
+    /// Commits a change through the leader, and waits until this manager has applied it. Retries until a leader responds. Retries are safe: the state machine recognizes the command by its request id and applies it only once ([`skep_swarm::core::answers`]).
     pub async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.propose_to(change, |_| true).await
     }
@@ -122,7 +119,7 @@ impl Proposer {
         self.check_able()?;
         check::change(&change).map_err(ControlError::Refused)?;
         if level::check(&self.group.state().borrow(), &change).is_err() {
-            // The level may have risen, and this member not have heard of it.
+            // The cluster version may have been raised in an entry that this member has not applied yet.
             self.barrier().await?;
             level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
         }
@@ -181,10 +178,10 @@ impl Proposer {
         }
     }
 
-    /// Has the leader find out whether the swarm can go on without a manager.
+    /// Checks with the leader that the swarm keeps its quorum without the manager `leaving`.
     ///
     /// # Errors
-    /// The swarm cannot, or there is no leader.
+    /// Fails if that is the last manager, if the quorum would be lost, or if there is no leader.
     pub async fn check_removal(&self, leaving: u64) -> Result<(), ControlError> {
         self.check_able()?;
         let refused = |text: &str| Err(ControlError::Refused(refuse(Code::FailedPrecondition, text)));
@@ -207,7 +204,7 @@ impl Proposer {
         Err(ControlError::NoLeader)
     }
 
-    /// [`Pulses::present_for`] on the leader. `None`: the leader did not answer, or leads no more.
+    /// Runs [`Pulses::present_for`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
     async fn present_at(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
             let present = self.pulses.present_for(leaving).await;
@@ -218,14 +215,14 @@ impl Proposer {
         reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
 
-    /// What users should know of this manager though it runs.
+    /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled back.
     pub fn notice(&self) -> Option<String> {
         let setback = *self.group.history().past.setback().borrow();
         let setback = setback.map(|setback| setback.text(self.group.history().last()));
         self.missing_changes().or(setback)
     }
 
-    /// An error says at once why there is no point in waiting for an answer.
+    /// Fails at once if a request cannot succeed, because this manager has halted or lacks committed changes.
     fn check_able(&self) -> Result<(), ControlError> {
         if let Some(reason) = self.group.halted().borrow().clone() {
             return Err(ControlError::Halted(reason));
@@ -234,7 +231,7 @@ impl Proposer {
             .map_or(Ok(()), |missing| Err(ControlError::Behind(missing)))
     }
 
-    /// Why managers in reach elect no leader though they may be enough: none of them has everything that is known to be committed.
+    /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every entry that is known to be committed.
     fn missing_changes(&self) -> Option<String> {
         let past = &self.group.history().past;
         let (known, last) = (past.known(), self.group.history().last());
@@ -261,14 +258,14 @@ impl Proposer {
         }
     }
 
-    /// Commits an encoded command if this member leads; `None` if it does not, or is giving the lead away.
+    /// Commits an encoded command if this member is the leader. Returns `None` if it is not, or if it is transferring leadership.
     pub async fn write_here(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
         let Some(_writing) = self.hand_over.allow_write() else {
             return Ok(None);
         };
         match self.batcher.write(command).await {
             Ok(answer) => Applied::decode(answer.as_slice()).map(Some).map_err(|error| {
-                tracing::error!(error = %chain(&error), "cannot decode the answer of apply");
+                tracing::error!(error = %chain(&error), "cannot decode the result of apply");
                 ControlError::Timeout(0)
             }),
             Err(Unanswered::NotLeader) => Ok(None),
@@ -276,8 +273,7 @@ impl Proposer {
         }
     }
 
-    /// The term in which this member leads, if answers to pulses can confirm the lead and all that earlier leaders committed is
-    /// applied here. Pulses confirm nothing once a successor was asked, because the successor answers them while it stands.
+    /// Returns this leader's term if heartbeat acknowledgements can confirm its leadership and it has applied everything that earlier leaders committed. Heartbeats prove nothing once a leadership transfer has begun, because the successor still acknowledges them while it campaigns.
     fn settled_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();
@@ -290,13 +286,13 @@ impl Proposer {
         (!has_yielded && self.group.hearing().stays_with(term)).then_some(term)
     }
 
-    /// The index that a read has to wait for, confirmed by a quorum, if this member leads; `None` if it does not.
+    /// Returns the index that a read must wait for, confirmed by a quorum. Returns `None` if this member is not the leader.
     pub async fn read_index_here(&self) -> Result<Option<u64>, ControlError> {
         if self.is_yielding() {
             return Ok(None);
         }
         if let Some(term) = self.settled_term() {
-            // Whatever was answered to anybody is applied here.
+            // Every write that was acknowledged to a client has been applied here.
             let index = self.group.state().borrow().index;
             let is_confirmed = self.pulses.is_confirmed(term).await;
             return Ok(is_confirmed.then_some(index));
@@ -310,7 +306,7 @@ impl Proposer {
         }
     }
 
-    /// Tries once, as long as that leader leads.
+    /// Makes one write attempt, and abandons it if `leader` loses its leadership.
     async fn write_at(
         &self,
         leader: &Leader,
@@ -360,13 +356,12 @@ impl Proposer {
         let call = client.read_index(within((), left));
         match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().index),
-            // A read may be asked for again.
+            // A read is safe to retry.
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
 
-    /// Waits for a leader until then, or not at all where there has been none for long. Fails as soon as this manager stops, for
-    /// example after a demotion: a stopped manager still names its last leader, and hears of no other.
+    /// Waits for a leader until `deadline`. Fails at once if there has been no leader for a long time. Also fails as soon as this manager stops, for example after a demotion: a stopped manager still reports its last leader, and never learns of a new one.
     pub async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
         tokio::select! {
             biased;
@@ -392,13 +387,13 @@ impl Proposer {
     }
 }
 
-/// The outcome is not known; says how long the caller has waited.
+/// Returns the error for an unknown outcome, with the time that the caller has waited.
 fn unknown(deadline: Instant) -> ControlError {
     let left = deadline.saturating_duration_since(Instant::now());
     ControlError::Timeout(REQUEST_TIMEOUT.saturating_sub(left).as_millis() as u64)
 }
 
-/// Whether a call failed before a byte of it left: the dial failed.
+/// Whether a call failed before anything was sent, because connecting failed.
 fn never_sent(status: &tonic::Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {

@@ -1,9 +1,6 @@
-//! Sends pulses, the leader's heartbeats to the other managers. Before a read or a membership change, the leader also holds a roll
-//! call to learn which managers hear the leader. This file sets the roll call's timeout. It also sets how soon a leader with a hanging
-//! disk allows a new election. `timing.rs` sets the pulse interval, and `rounds.rs` counts the answers.
+//! Sends the leader's heartbeats to the other managers. Before a read or a membership change, the leader also runs a quorum check to learn which managers still follow it. This file sets the timeout of that check. It also sets how soon a leader with a hanging disk allows a new election. `timing.rs` sets the heartbeat interval, and `rounds.rs` counts the acknowledgements.
 //!
-//! Pulses have their own thread and connections, so they never wait for data, disks or planning. A leader that is merely slow thus
-//! stays leader. Elections run on the same thread.
+//! Heartbeats have their own thread and connections, so they never wait for data, disks or planning. A leader that is merely slow thus stays leader. Elections run on the same thread.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,18 +19,18 @@ use super::types::*;
 use crate::rpc::channel::timely;
 use crate::rpc::wire::HeartbeatRequest;
 
-/// A leader whose Raft core has not answered for so long lets others be elected. Swarm's followers wait as long for theirs.
+/// A leader whose Raft core is unresponsive for this long stops its heartbeats, which allows a new election. Swarm's followers wait equally long for their leader.
 const STUCK: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_secs(1);
-/// A member that does not answer gets one pulse in this many periods.
+/// An unresponsive member gets only one heartbeat per this many heartbeat intervals.
 const SELDOM: u32 = 2;
-/// How long the members may take to answer a roll call. A member that was silent gets several pulses in this time.
+/// Timeout of a quorum check. Even a member that was unresponsive gets several heartbeats in this time.
 pub(super) const ROLL_CALL: Duration = Duration::from_secs(2);
 
-/// Runs the work on a thread of its own, until it ends or is stopped; what is returned ends with the thread.
+/// Runs `work` on a dedicated thread until it completes or `stop` is cancelled. The returned future completes when the thread ends.
 ///
 /// # Errors
-/// The thread cannot be started.
+/// Fails if the thread cannot be started.
 pub fn on_thread(
     stop: CancellationToken,
     work: impl Future<Output = ()> + Send + 'static,
@@ -45,7 +42,7 @@ pub fn on_thread(
     std::thread::Builder::new()
         .name("skep-pulse".to_string())
         .spawn(move || {
-            // `None` is the stop itself.
+            // The result is ignored: `None` only means that `stop` was cancelled.
             runtime.block_on(stop.run_until_cancelled(work));
             drop((runtime, ended));
         })?;
@@ -55,20 +52,20 @@ pub fn on_thread(
     })
 }
 
-/// What the sender of pulses remembers during one term.
+/// The heartbeat sender's state for one term.
 struct Beating {
     term: u64,
-    /// When a quorum last heard this leader; at first, when the term began.
+    /// When a quorum last acknowledged this leader. Initially, the start of the term.
     heard: Instant,
-    /// When the members that do not answer last got a pulse.
+    /// When a heartbeat was last sent to all members, including unresponsive ones.
     told_all: Option<Instant>,
 }
 
-/// Sends the leader's pulses, and finds out by them who hears the leader.
+/// Sends the leader's heartbeats, and tracks which members acknowledge them.
 pub struct Pulses {
     group: Arc<Group>,
     rounds: Rounds,
-    /// When the Raft core last answered.
+    /// When the Raft core last responded.
     core_seen: Mutex<Instant>,
 }
 
@@ -81,8 +78,7 @@ impl Pulses {
         }
     }
 
-    /// Tells all members that this one lives, while it leads: after each period, and when a roll call asks for a round. Runs until
-    /// the Raft core stops.
+    /// While this member is the leader, sends heartbeats to all members: once per interval, and whenever a quorum check requests a round. Runs until the Raft core stops.
     pub async fn beat(self: Arc<Self>) {
         let mut changes = self.group.raft().server_metrics();
         let mut beating: Option<Beating> = None;
@@ -98,13 +94,13 @@ impl Pulses {
             });
             let asked = async {
                 self.rounds.asked().await;
-                // Whoever asks while a round is under way shares the next round.
+                // Requests that arrive while a round is in flight share the next round.
                 if let Some(round) = round {
                     self.answered(round, |present| self.is_quorum(present)).await;
                 }
             };
             tokio::select! {
-                // A new leader speaks at once.
+                // A new leader sends its first heartbeat at once.
                 changed = changes.changed() => if changed.is_err() {
                     return;
                 },
@@ -119,7 +115,7 @@ impl Pulses {
             beating.heard = Instant::now();
         }
         let lacks_quorum = beating.heard.elapsed() > LEASE;
-        // A member that is away, or refuses this leader, is not dialled all the time.
+        // Avoid constantly dialing a member that is down or rejects this leader.
         let tells_all = beating.told_all.is_none_or(|at| at.elapsed() >= PULSE * SELDOM);
         if tells_all {
             beating.told_all = Some(Instant::now());
@@ -134,14 +130,14 @@ impl Pulses {
                     lacks_quorum,
                     to: raft_id,
                 };
-                // Not one after the other: a member that is away must not hold the others up.
+                // Send concurrently, so that an unreachable member does not delay the others.
                 tokio::spawn(self.clone().tell(request, round, raft_id, member));
             }
         }
         round
     }
 
-    /// A member that does not answer is missed by [`Group::is_heard`].
+    /// Sends one heartbeat. Errors are ignored: [`Group::is_heard`] detects members that do not respond.
     async fn tell(self: Arc<Self>, request: HeartbeatRequest, round: Round, raft_id: u64, member: Member) {
         let Ok(mut client) = self.group.peers().pulse(&member) else {
             return;
@@ -156,8 +152,7 @@ impl Pulses {
         }
     }
 
-    /// The term in which this member leads, and whom it leads. Nobody where its Raft core has not answered for long: a leader whose
-    /// disk hangs must not keep its place.
+    /// Returns the term and the other members if this member is the leader. Returns `None` if its Raft core has stalled: a leader whose disk hangs must not remain leader.
     fn leading(&self) -> Option<(u64, Vec<(u64, Member)>)> {
         let metrics = self.group.raft().metrics();
         let metrics = metrics.borrow();
@@ -171,7 +166,7 @@ impl Pulses {
         Some((metrics.current_term, others))
     }
 
-    /// Asks the Raft core now and then whether it works, until it stops.
+    /// Periodically checks that the Raft core responds, until the core stops.
     pub async fn watch_core(self: Arc<Self>) {
         while self.group.raft().with_raft_state(|_| ()).await.is_ok() {
             *self.core_seen.lock() = Instant::now();
@@ -179,7 +174,7 @@ impl Pulses {
         }
     }
 
-    /// The members that hear this leader of `term` after the call began, and the leader itself. Returns as soon as they are enough.
+    /// Returns this leader and the members that acknowledge a heartbeat of `term` sent after the call began. Returns as soon as `is_enough` accepts the set.
     async fn roll_call(&self, term: u64, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
         let alone = BTreeSet::from([self.group.raft_id()]);
         if is_enough(&alone) {
@@ -190,7 +185,7 @@ impl Pulses {
         enough.unwrap_or_else(|_| self.present(round))
     }
 
-    /// Waits until enough members have answered the round.
+    /// Waits until enough members have acknowledged the round.
     async fn answered(&self, round: Round, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
         let mut answers = self.rounds.answers();
         loop {
@@ -213,19 +208,19 @@ impl Pulses {
         is_quorum(metrics.membership_config.membership().get_joint_config(), present)
     }
 
-    /// Whether a quorum says after the call began that it has voted for nobody since this leader of `term`.
+    /// Whether a quorum confirms, after the call began, that it has cast no vote since this leader was elected in `term`.
     pub(super) async fn is_confirmed(&self, term: u64) -> bool {
         let present = self.roll_call(term, |present| self.is_quorum(present)).await;
         self.is_quorum(&present)
     }
 
-    /// Whether a learner and a quorum of the voters answer now. Together they are a quorum when the learner votes, too.
+    /// Whether the learner and a quorum of the voters respond now. If so, they still form a quorum once the learner is a voter.
     pub async fn can_add(&self, learner: u64) -> bool {
         let is_enough = |present: &BTreeSet<u64>| present.contains(&learner) && self.is_quorum(present);
         is_enough(&self.roll_call(self.group.term(), is_enough).await)
     }
 
-    /// The members that answer now. Returns as soon as they are enough to go on without `leaving`.
+    /// Returns the members that respond now. Returns early once they form a quorum without `leaving`.
     pub async fn present_for(&self, leaving: u64) -> BTreeSet<u64> {
         self.roll_call(self.group.term(), |present| {
             self.group.keeps_quorum(leaving, present)

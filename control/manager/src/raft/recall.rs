@@ -17,15 +17,14 @@ use super::propose::Proposer;
 use super::types::*;
 use crate::ca::proof;
 
-/// How long a member that does not answer is asked again, before this one votes without its word. Nodes look for a manager
-/// at least every two seconds, and say how far they have been.
+/// How long an unresponsive member is queried before this manager votes without its response. Nodes look for a manager at least every two seconds, and report the latest index they have seen.
 const PATIENCE: Duration = Duration::from_secs(3);
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often the newest committed entry is written down.
+/// How often the newest committed entry is persisted.
 const WRITE: Duration = Duration::from_secs(5);
 
-/// Keeps this member from going on with what it forgot. Runs for ever.
+/// Runs the tasks that prevent this member from continuing with a rolled-back log. Never returns.
 pub async fn keep_past(group: Arc<Group>) {
     tokio::join!(
         recall(group.clone()),
@@ -35,10 +34,10 @@ pub async fn keep_past(group: Arc<Group>) {
     );
 }
 
-/// Asks every other voter what is committed. Until then, this member votes for nobody.
+/// Asks every other voter what is committed. This member grants no votes until that is done.
 async fn recall(group: Arc<Group>) {
     if group.history().last().is_none() {
-        // A new member has no past.
+        // A new member has no entries that it could have lost.
         group.history().past.finish_asking();
         return;
     }
@@ -65,14 +64,14 @@ async fn recall(group: Arc<Group>) {
     stop_if_lost(&group, &membership).await;
 }
 
-/// The member's Raft id, if it answered.
+/// Asks a member for its newest committed entry. Returns the member's Raft id if it responded.
 async fn ask(group: &Group, raft_id: u64, member: &Member) -> Option<u64> {
     let reply = group.peers().sound_out(member, ASK_TIMEOUT).await?;
     group.history().past.hear(reply.committed.map(Into::into));
     Some(raft_id)
 }
 
-/// The address of another member in reach that leads, or hears a leader that has a quorum. Also for a manager that has stopped.
+/// Returns the address of another reachable member that is, or follows, a leader with a quorum. Also works after this manager has stopped.
 pub async fn led_elsewhere(group: &Group) -> Option<String> {
     let membership = group.membership();
     let others = membership.voter_ids().filter(|id| *id != group.raft_id());
@@ -86,7 +85,7 @@ pub async fn led_elsewhere(group: &Group) -> Option<String> {
     join_all(asked).await.into_iter().flatten().next()
 }
 
-/// Writes down how far this member is, now and then.
+/// Periodically persists this member's commit high-water mark.
 async fn keep_remembering(group: Arc<Group>) {
     loop {
         sleep(WRITE).await;
@@ -94,7 +93,7 @@ async fn keep_remembering(group: Arc<Group>) {
     }
 }
 
-/// One that is alone cannot copy what it has lost.
+/// Halts a sole manager that has lost committed entries, because no other manager can supply them.
 async fn stop_if_lost(group: &Group, membership: &Membership) {
     let (known, last) = (group.history().past.known(), group.history().last());
     let is_alone = membership.voter_ids().eq([group.raft_id()]);
@@ -108,7 +107,7 @@ async fn stop_if_lost(group: &Group, membership: &Membership) {
     }
 }
 
-/// Writes down how far this member is, as far as that is on its disk.
+/// Persists this member's commit high-water mark. Its last applied entry counts only if that entry is on disk.
 pub async fn remember(group: &Arc<Group>) {
     let group = group.clone();
     let vote = group.raft().metrics().borrow().vote;
@@ -121,14 +120,13 @@ pub async fn remember(group: &Arc<Group>) {
     match tokio::task::spawn_blocking(store).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            tracing::warn!(error = %chain(&error), "how far this manager is");
+            tracing::warn!(error = %chain(&error), "cannot persist the commit high-water mark");
         }
-        Err(error) => tracing::error!(error = %chain(&error), "how far this manager is"),
+        Err(error) => tracing::error!(error = %chain(&error), "cannot persist the commit high-water mark"),
     }
 }
 
-/// A node says how far the swarm was when it heard of it last. A leader that has less stops: nobody may build on what it
-/// has.
+/// Handles a node's report of the latest log index that it has seen. A leader that is behind this index halts, so that nothing is built on its outdated state.
 pub async fn hear_node(proposer: &Proposer, node_id: &str, seen: &Seen) {
     let group = proposer.group();
     let state = group.state().borrow().clone();
@@ -140,7 +138,7 @@ pub async fn hear_node(proposer: &Proposer, node_id: &str, seen: &Seen) {
         return;
     }
     group.history().past.hear_index(seen.index);
-    // Confirmed by a quorum: an old leader knows less than the nodes, too, and soon hears of the new one.
+    // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon learn of the new leader.
     if seen.index > state.index
         && let Ok(Ok(Some(index))) = timeout(ASK_TIMEOUT, proposer.read_index_here()).await
         && index < seen.index

@@ -32,7 +32,7 @@ pub struct VoteRecord {
 pub struct EntryRecord {
     #[prost(message, required, tag = "1")]
     pub log_id: LogIdRecord,
-    /// Absent: a blank entry, which a new leader writes.
+    /// `None` means a blank entry, which a new leader writes.
     #[prost(oneof = "PayloadRecord", tags = "2, 3")]
     pub payload: Option<PayloadRecord>,
 }
@@ -77,7 +77,7 @@ pub struct SnapshotMetaRecord {
 pub struct SnapshotRecord {
     #[prost(message, required, tag = "1")]
     pub meta: SnapshotMetaRecord,
-    /// An encoded [`BodyRecord`], as it travels between managers.
+    /// An encoded [`BodyRecord`], in the form that is sent between managers.
     #[prost(bytes = "vec", tag = "2")]
     pub body: Vec<u8>,
 }
@@ -92,7 +92,7 @@ pub struct BodyRecord {
     pub firsts: Vec<LogIdRecord>,
 }
 
-/// A [`BodyRecord`], read without the state: the tag is the same.
+/// Decodes only the lineage of a [`BodyRecord`] and skips the state. The field has the same tag.
 #[derive(Clone, PartialEq, Message)]
 pub struct BodyLineage {
     #[prost(message, repeated, tag = "2")]

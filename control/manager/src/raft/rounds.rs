@@ -1,15 +1,13 @@
-//! Numbers the leader's rounds of heartbeats (pulses), and remembers the last round that each member answered. Also decides whether a
-//! set of members is a quorum. `pulse.rs` requests the rounds and sends the pulses.
+//! Numbers the leader's heartbeat rounds, and remembers the last round that each member acknowledged. Also decides whether a set of members is a quorum. `pulse.rs` requests the rounds and sends the heartbeats.
 //!
-//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old answers would look fresh
-//! afterwards.
+//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old acknowledgements would look fresh afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Notify, watch};
 
-/// One round of pulses. Later rounds are greater.
+/// One round of heartbeats. Later rounds compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Round {
     term: u64,
@@ -21,30 +19,30 @@ pub struct Rounds {
     /// The number of the last round that began.
     begun: AtomicU64,
     wanted: Notify,
-    /// By Raft id: the last round in which the member said that it hears this leader.
+    /// The last round that each member acknowledged, by Raft id.
     answered: watch::Sender<BTreeMap<u64, Round>>,
 }
 
 impl Rounds {
-    /// Asks for a round that begins after this call. All callers get the same round until that round begins.
+    /// Requests a round that begins after this call. All callers get the same round until that round begins.
     pub fn ask(&self, term: u64) -> Round {
         let number = self.begun.load(Ordering::SeqCst) + 1;
         self.wanted.notify_one();
         Round { term, number }
     }
 
-    /// Returns when somebody has asked for a round.
+    /// Waits until a round is requested.
     pub async fn asked(&self) {
         self.wanted.notified().await;
     }
 
-    /// Must be called before the first pulse of the round is sent.
+    /// Starts the next round. Call this before sending the round's first heartbeat.
     pub fn begin(&self, term: u64) -> Round {
         let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
         Round { term, number }
     }
 
-    /// Notes that a member hears this leader. Answers may overtake each other.
+    /// Records that a member acknowledged `round`. Acknowledgements may arrive out of order.
     pub fn note(&self, raft_id: u64, round: Round) {
         self.answered.send_modify(|answered| {
             let last = answered.entry(raft_id).or_insert(round);
@@ -52,7 +50,7 @@ impl Rounds {
         });
     }
 
-    /// The members that answered this round, or a later round of the same term.
+    /// Returns the members that acknowledged this round, or a later round of the same term.
     pub fn hearers(&self, round: Round) -> BTreeSet<u64> {
         let answered = self.answered.borrow();
         let fresh = answered
@@ -61,7 +59,7 @@ impl Rounds {
         fresh.map(|(id, _)| *id).collect()
     }
 
-    /// Changes with every answer.
+    /// Returns a receiver that is notified of every acknowledgement.
     pub fn answers(&self) -> watch::Receiver<BTreeMap<u64, Round>> {
         self.answered.subscribe()
     }

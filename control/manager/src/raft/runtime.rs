@@ -43,8 +43,7 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// Calls to members are given a heartbeat or an election's time, which is the core's lease at most. openraft waits longer
-    /// than that only for a core that is ending.
+    /// Disables openraft's timeouts for calls to members, which are recognized by their duration. Such calls get a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer timeouts only to wait for a core that is shutting down.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,

@@ -34,15 +34,14 @@ pub enum SealError {
     Seal { table: &'static str, index: u64 },
 }
 
-/// The key file. A slot holds a data key; `wrapping` says under what: 0 = as it is (no autolock), 1 = sealed under
-/// the unlock key with `nonce`. While the lock changes, each data key has two slots.
+/// The key file. Each slot holds a data key. A slot's `wrapping` says how the key is stored: 0 = in plaintext (no autolock), 1 = encrypted with the unlock key and `nonce`. While the unlock key is being changed, each data key has two slots.
 #[derive(Clone, PartialEq, Message)]
 struct KeyFile {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(message, repeated, tag = "2")]
     slots: Vec<KeySlot>,
-    /// Key id that new records are sealed with.
+    /// Id of the key that encrypts new records.
     #[prost(uint32, tag = "3")]
     current: u32,
 }
@@ -65,7 +64,7 @@ struct Envelope {
     format: u32,
     #[prost(uint32, tag = "2")]
     key_id: u32,
-    /// In clear, and part of the associated data.
+    /// The Raft term. It is not encrypted, but is authenticated as associated data.
     #[prost(uint64, tag = "3")]
     term: u64,
     #[prost(bytes = "vec", tag = "4")]
@@ -74,7 +73,7 @@ struct Envelope {
     ciphertext: Vec<u8>,
 }
 
-/// Seals and opens the records of one node of one swarm.
+/// Encrypts and decrypts the records of one node of one swarm.
 pub struct Sealer {
     keys: BTreeMap<u32, Cipher>,
     current: u32,
@@ -83,8 +82,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Loads the key file, or makes one when there is none (mode 0600, durable before this returns). `unlock` opens a file
-    /// that is locked.
+    /// Loads the key file, or creates it if it is missing (mode 0600, durable before this returns). `unlock` is needed if the file is locked.
     pub fn open(
         path: &Path,
         cluster_id: &str,
@@ -111,7 +109,7 @@ impl Sealer {
         })
     }
 
-    /// Seals `plain` for its place.
+    /// Encrypts `plain` and binds it to `table`, `index` and `term`.
     pub fn seal(
         &self,
         table: &'static str,
@@ -137,7 +135,7 @@ impl Sealer {
         Ok(envelope.encode_to_vec())
     }
 
-    /// Opens a record found at that place: its term and content.
+    /// Decrypts the record stored at `index` of `table`. Returns its term and content.
     pub fn unseal(&self, table: &'static str, index: u64, bytes: &[u8]) -> Result<(u64, Vec<u8>), SealError> {
         let damaged = || SealError::Damaged { table, index };
         let envelope = Envelope::decode(bytes).map_err(|_| damaged())?;
@@ -172,7 +170,7 @@ impl Sealer {
 type OpenSlots<'a> = BTreeMap<u32, (&'a KeySlot, Zeroizing<Vec<u8>>)>;
 
 impl KeyFile {
-    /// Opens every data key. Prefers a locked slot to an open slot of the same key.
+    /// Decrypts every data key. If a key has both a locked and an unlocked slot, prefers the locked one.
     fn open(&self, path: &Path, unlock: Option<&UnlockKey>) -> Result<OpenSlots<'_>, SealError> {
         let mut opened = OpenSlots::new();
         for slot in &self.slots {
@@ -190,7 +188,7 @@ impl KeyFile {
 }
 
 impl KeySlot {
-    /// What a locked key is bound to.
+    /// Returns the associated data that a locked key is bound to.
     fn place(&self) -> [u8; 4] {
         self.key_id.to_be_bytes()
     }
@@ -230,7 +228,7 @@ impl KeySlot {
 /// Held while a key file is read, changed and written.
 static REWRITE: Mutex<()> = Mutex::new(());
 
-/// Rewrites the key file so that each of `locks` opens it. `None` leaves the file open. `unlock` opens the file now. The data keys stay.
+/// Rewrites the key file so that each key in `locks` can unlock it. A `None` in `locks` leaves the file unlocked. `unlock` must open the current file. The data keys do not change.
 pub fn relock(
     path: &Path,
     unlock: Option<&UnlockKey>,

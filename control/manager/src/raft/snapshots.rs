@@ -11,12 +11,10 @@ use super::group::Group;
 use super::timing::SNAPSHOT_EVERY;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// Entries of fewer bytes are never a reason for a snapshot.
+/// A log smaller than this never triggers a snapshot because of its size.
 const SMALL_LOG: u64 = 16 << 20;
 
-/// How many bytes the log may have after the snapshot, and again before the snapshot's end. The limit grows with the
-/// snapshot: a large state is not written anew for every few changes, and a slow manager gets entries while they are
-/// less than a snapshot.
+/// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those kept from before it. The limit grows with the snapshot, so that a large state is not rewritten every few changes, and a slow manager receives entries as long as they are smaller than a snapshot.
 fn byte_limit(snapshot_bytes: u64) -> u64 {
     snapshot_bytes.max(SMALL_LOG)
 }

@@ -18,9 +18,9 @@ use super::seal::{SealError, Sealer};
 use super::types::*;
 use crate::ca::UnlockKey;
 
-/// File of the data keys, in a member's directory.
+/// Name of the file with the data keys, in a member's directory.
 pub const KEYS: &str = "raft.key";
-/// File of log and vote.
+/// Name of the file with the log and the vote.
 pub const LOG: &str = "raft.redb";
 pub(super) const SNAPSHOT: &str = "raft.snapshot";
 
@@ -40,27 +40,27 @@ pub enum GroupError {
     Config(#[source] Box<ConfigError>),
     #[error("the Raft core does not run")]
     Stopped(#[source] Box<openraft::error::Fatal<u64>>),
-    #[error("found the Raft group")]
+    #[error("initialize the Raft group")]
     Found(#[source] Box<RaftError<u64, openraft::error::InitializeError<u64, Member>>>),
     #[error("the task that opens the Raft log failed")]
     Task(#[source] tokio::task::JoinError),
 }
 
-/// How a member's store is opened.
+/// Options for opening a member's store.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// The newest level that this manager knows ([`skep_orchestrator::level`]).
+    /// The highest cluster version that this manager supports ([`skep_swarm::core::level`]).
     pub newest_level: u32,
-    /// The log has to be there already.
+    /// Whether a missing log is an error.
     pub must_exist: bool,
-    /// Opens the data keys where managers are locked.
+    /// The key that unlocks the data keys if autolock is on.
     pub unlock: Option<UnlockKey>,
-    /// `host:port`: this member goes on without the others (`--force-new-cluster`).
+    /// If set, this member continues as the only member, at this `host:port` (`--force-new-cluster`).
     pub alone_at: Option<String>,
 }
 
 impl Store {
-    /// That of a manager which is new.
+    /// Returns the options for a new manager.
     pub fn new(newest_level: u32) -> Store {
         Store {
             newest_level,
@@ -125,7 +125,7 @@ impl Store {
 
 type Opened = (LogStore, Machine, Past, Hearing);
 
-/// Says that the store in a directory is damaged, if that is what the error means.
+/// Wraps `error` in [`GroupError::Damaged`] if it means that the store in `directory` is damaged.
 fn explain(directory: &Path, error: GroupError) -> GroupError {
     if is_damage(&error) {
         GroupError::Damaged {
@@ -165,7 +165,7 @@ fn is_damage(error: &GroupError) -> bool {
     }
 }
 
-/// redb says so of a file with another beginning or length than its own.
+/// redb returns these errors for a file with a wrong header or length.
 fn is_cut(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }

@@ -1,5 +1,4 @@
-//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer.
-//! `swarm/src/core/answers.rs` keeps the answers for such retries.
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost response. `swarm/src/core/answers.rs` keeps the responses for such retries.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +6,7 @@ use parking_lot::Mutex;
 use skep_model::Ticket;
 
 pub struct Tickets {
-    /// Another one at every start, since the numbers begin anew.
+    /// A random id, chosen anew at every start because the numbering restarts.
     proposer: u64,
     drawn: Mutex<Drawn>,
 }
@@ -15,11 +14,11 @@ pub struct Tickets {
 #[derive(Default)]
 struct Drawn {
     last: u64,
-    /// Somebody waits for what becomes of these.
+    /// The numbers of the commands whose callers still wait for a result.
     waiting: BTreeSet<u64>,
 }
 
-/// A command whose answer is awaited; once this is dropped, the state may forget the answer.
+/// A command that awaits its response. Once this is dropped, the state machine may forget the response.
 pub struct Waiting<'a> {
     tickets: &'a Tickets,
     pub ticket: Ticket,

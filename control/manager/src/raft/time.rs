@@ -10,16 +10,16 @@ use skep_model::Timestamp;
 use super::group::Group;
 
 const PERIOD: Duration = Duration::from_secs(10);
-/// While no other manager answers.
+/// Delay between attempts while no other manager responds.
 const FIRST: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Keeps [`Group::clock`] right. Runs for ever.
+/// Keeps [`Group::clock`] in sync with the other managers. Never returns.
 pub async fn keep_time(group: Arc<Group>) {
     loop {
         let membership = group.membership();
         let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
-        // One that is about to join knows no members.
+        // A manager that is about to join knows no members, and does not count as alone.
         let is_alone = others.is_empty() && !own.is_empty();
         let ask = |member| group.peers().health(member, None, ANSWER_TIMEOUT);
         let replies = join_all(others.iter().map(|(_, member)| ask(member))).await;

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-/// Between two appends of the leader that carry nothing. They keep members up to date; the pulse says that the leader lives.
+/// Interval of the leader's empty appends. They keep members up to date; liveness is signalled by the separate heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_millis(250);
-/// Between two pulses of the leader ([`super::pulse`]).
+/// Interval of the leader's heartbeats ([`super::pulse`]).
 pub const PULSE: Duration = Duration::from_millis(200);
-/// A leader is heard if it spoke not longer ago than this; voters refuse others for as long.
+/// A leader counts as alive for this long after its last message. Voters refuse other candidates for the same time.
 pub const LEASE: Duration = Duration::from_millis(800);
-/// The lease of openraft is as short as it may be. [`super::hearing`] keeps the real lease, which ends when a leader hands over.
+/// openraft's own leader lease, set as short as possible. [`super::hearing`] tracks the real lease, which ends on a leadership transfer.
 pub const CORE_LEASE: Duration = Duration::from_millis(HEARTBEAT.as_millis() as u64 + 2);
 pub const ELECTION_MIN: Duration = Duration::from_millis(800);
 pub const ELECTION_MAX: Duration = Duration::from_millis(1400);
-/// Entries between snapshots, unless the swarm's spec says another number.
+/// Number of entries between snapshots, unless the swarm's spec sets one.
 pub const SNAPSHOT_EVERY: u64 = 10_000;
-/// Entries kept behind a snapshot for slow followers.
+/// Number of entries kept from before a snapshot, for slow followers.
 pub const KEEP_ENTRIES: u64 = 500;

@@ -1,4 +1,4 @@
-//! openraft's type parameters: a command, its answer, and a member of the Raft group. `record.rs` encodes them.
+//! openraft's type parameters: a command, its response, and a member of the Raft group. `record.rs` encodes them.
 
 use std::io::Cursor;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;
 
-/// One or several encoded commands (`batch.rs`). They are kept as bytes, so that the log stores and sends what was proposed.
+/// One or more encoded commands (`batch.rs`). They stay encoded, so that the log stores and sends exactly what was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Vec<u8>);
 
@@ -16,13 +16,13 @@ pub struct Proposal(pub Vec<u8>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer(pub Vec<Vec<u8>>);
 
-/// A member of the Raft group. Its tags are stored, and never change.
+/// A member of the Raft group. Its protobuf tags are stored on disk and must never change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct Member {
-    /// CN of its certificate: a connection to anyone else is refused.
+    /// The CN of the member's certificate. A connection to a peer with another CN is refused.
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// `host:port`.
+    /// The member's `host:port`.
     #[prost(string, tag = "2")]
     pub address: String,
 }
@@ -39,7 +39,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// The bytes of an entry's command. Other entries are small, and count as empty.
+/// Returns the size of an entry's command in bytes. Entries without a command are small, and count as 0.
 pub fn entry_bytes(entry: &LogEntry) -> u64 {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,

@@ -1,4 +1,4 @@
-//! Lets the simulation look into each manager of its process, from the manager's start on (`docs/testing.md`).
+//! Lets the simulation inspect each manager in its process, from the moment the manager starts (`docs/testing.md`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -24,29 +24,29 @@ pub(crate) fn announce(proposer: &Arc<Proposer>) {
 #[derive(Clone)]
 pub struct Witness(Weak<Proposer>);
 
-/// A manager at one moment.
+/// A manager's Raft status at one point in time.
 #[derive(Clone)]
 pub struct Sight {
     pub raft_id: u64,
     pub term: u64,
-    /// The manager leads, and has committed an entry in its term.
+    /// Whether the manager is the leader and has committed an entry in its term.
     pub leads: bool,
-    /// The manager has asked a successor to lead, and that hand-over has not ended.
+    /// Whether the manager has begun a leadership transfer that is still in progress.
     pub is_yielding: bool,
     /// The index of the last entry in the manager's log.
     pub last: u64,
-    /// Term and index of the entry that names the members.
+    /// Term and index of the current membership entry.
     pub members_at: (u64, u64),
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     pub state: Arc<ClusterState>,
-    /// The manager has noticed that it lost entries.
+    /// Whether the manager has detected that it lost entries.
     pub is_set_back: bool,
     pub halted: Option<String>,
 }
 
 impl Witness {
-    /// `None`: the manager is gone.
+    /// Returns `None` if the manager is gone.
     pub fn look(&self) -> Option<Sight> {
         let proposer = self.0.upgrade()?;
         let group = proposer.group();
@@ -71,7 +71,7 @@ impl Witness {
         })
     }
 
-    /// Drops all entries that the snapshot holds, so that a manager that lags behind needs the snapshot. False: the manager is gone.
+    /// Drops all entries that the snapshot covers, so that a lagging manager needs the snapshot. Returns false if the manager is gone.
     pub async fn purge(&self) -> bool {
         let Some(raft) = self.0.upgrade().map(|proposer| proposer.group().raft().clone()) else {
             return false;

@@ -1,7 +1,7 @@
 //! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the errors "did not answer in
 //! time" and "is not a manager of this swarm". `server/port.rs` accepts the connections.
 //!
-//! Channels connect by themselves, with this node's certificate, and accept only the manager that is called.
+//! Channels connect on demand, present this node's certificate, and accept only the expected manager.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use super::tls::{self, TlsError};
 use crate::ca::Identity;
 use crate::clock::Clock;
 
-/// TCP and TLS handshake together.
+/// Timeout for the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A peer that is gone without a word is noticed after the sum of both.
+/// A peer that disappears silently is detected after this interval plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
@@ -65,13 +65,12 @@ enum DialError {
     Tls(#[from] TlsError),
 }
 
-/// What a member shows, and whom it believes.
+/// A swarm member's own identity, and the managers that it trusts.
 #[derive(Clone)]
 pub struct Credentials {
-    /// Read at every dial, so that a renewed one is used.
+    /// The node's certificate and key. They are read on every dial, so that a renewed certificate takes effect.
     pub identity: watch::Receiver<Identity>,
-    /// Behind NAT: the advertised and the local `host:port` of this node's manager. Many routers do not let a host connect to its own
-    /// public address.
+    /// The advertised and the local `host:port` of this node's manager, if it is behind NAT. Many routers do not let a host connect to its own public address.
     pub own_manager: Option<(String, String)>,
     pub managers: watch::Receiver<Managers>,
     pub clock: Clock,
@@ -80,9 +79,9 @@ pub struct Credentials {
 #[derive(Clone)]
 pub enum Trust {
     Member(Credentials),
-    /// A joining node that has the root.
+    /// A joining node that already has the root certificate.
     Pinned(Arc<ClientConfig>, Clock),
-    /// A joining node that has nothing: see [`tls::unverified`].
+    /// A joining node that has no root certificate yet: see [`tls::unverified`].
     Anyone(Arc<ClientConfig>),
 }
 
@@ -105,8 +104,7 @@ impl Trust {
         }
     }
 
-    /// Whether to take the other end for a manager. Certificates outlive what they say: an address that a node was once told may
-    /// be that of a manager which is none any more.
+    /// Checks that the peer is still a manager. Its certificate alone does not prove that: an address that this node learned earlier may belong to a former manager, whose certificate is still valid.
     fn takes(&self, names: Option<&CertNames>) -> Result<(), Denied> {
         let (roster, clock) = match self {
             Trust::Member(credentials) => (credentials.managers.borrow().roster.clone(), &credentials.clock),
@@ -121,16 +119,15 @@ impl Trust {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Calls,
-    /// Messages of any size, which HTTP/2's own pings would have to wait behind. Its user must notice by other means that the other
-    /// end is gone.
+    /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must detect a dead peer by other means.
     Bulk,
-    /// Pulses between managers: a thread of their own serves them ([`crate::raft::pulse`]).
+    /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::pulse`]).
     Pulses,
-    /// A node's session. If the manager's host is gone, the connection ends as quickly as any other. But it waits for a slow manager.
+    /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow manager.
     Session,
 }
 
-/// Makes channels.
+/// Creates gRPC channels to managers.
 #[derive(Clone)]
 pub struct Dialer {
     trust: Trust,
@@ -151,7 +148,7 @@ impl Dialer {
         }
     }
 
-    /// For the manager at `address`.
+    /// Configures the dialer for use by a manager whose own address is `address`.
     pub fn of_manager_at(self, address: &str) -> Dialer {
         Dialer {
             moves: Arc::new(Moves::new(address)),
@@ -159,7 +156,7 @@ impl Dialer {
         }
     }
 
-    /// Shared by all clones.
+    /// Returns the address overrides, which all clones share.
     pub fn moves(&self) -> &Moves {
         &self.moves
     }
@@ -168,7 +165,7 @@ impl Dialer {
         Dialer { kind, ..self.clone() }
     }
 
-    /// For a node's session. The connections note their reads in `last_read`.
+    /// Returns a dialer for a node's session. Its connections record the time of each read in `last_read`.
     pub fn of_session(&self, last_read: &LastRead) -> Dialer {
         Dialer {
             last_read: Some(last_read.clone()),
@@ -176,9 +173,7 @@ impl Dialer {
         }
     }
 
-    /// A channel to `host:port` that dials when it is first used and again whenever it broke. `name` is what the
-    /// certificate of the other end must say: a node id or [`ANY_MANAGER`]. Fails only if the address is
-    /// malformed, since nothing is dialled yet.
+    /// Returns a channel to `host:port` that connects on first use and reconnects after a failure. `name` must appear in the peer's certificate: a node id or [`ANY_MANAGER`]. Nothing is dialed yet, so this fails only if the address is malformed.
     pub fn channel(&self, address: &str, name: &str) -> Result<Channel, ChannelError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|source| ChannelError {
             address: address.to_string(),
@@ -260,9 +255,7 @@ impl Dialer {
     }
 }
 
-/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel
-/// acknowledges however busy its processes are, so this notices a host or a network that is gone. It also notices a peer
-/// whose receive buffer stays full for that long.
+/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel sends ACKs no matter how busy its processes are, so this detects a dead host or network. It also detects a peer whose receive buffer stays full for that long.
 pub fn limit_unacknowledged(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(limit))
 }
@@ -281,14 +274,14 @@ async fn run_until<T>(
     }
 }
 
-/// A request with a deadline, known to both ends.
+/// Builds a request with a gRPC timeout, which is also sent to the server.
 pub fn within<T>(message: T, deadline: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(deadline);
     request
 }
 
-/// Makes a call with a deadline, and awaits the answer no longer, whatever the other end does with the deadline.
+/// Makes a call with a gRPC timeout. Also enforces the timeout locally, in case the server ignores it.
 pub async fn timely<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::Status>>>(
     deadline: Duration,
     request: Q,
@@ -300,8 +293,7 @@ pub async fn timely<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::S
     }
 }
 
-/// Why a call failed. Of a failed connection, tonic says "transport error" and "tcp connect error", and only the last cause says what
-/// happened.
+/// Describes why a call failed. Uses the innermost cause, because tonic describes a failed connection only as "transport error" and "tcp connect error".
 pub fn described(status: &tonic::Status) -> String {
     const UNTRUSTED: &str = "invalid peer certificate";
     let mut text = status.message().to_string();

@@ -33,9 +33,9 @@ pub use single::{ClientError, NodeClient};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// Words to the manager that wait at most; the sender waits when it is full.
+/// Capacity of the queue of messages to the manager. The sender waits when it is full.
 const WORDS: usize = 64;
-/// Redirects followed in one round before the managers are asked in turn again.
+/// Max redirects to follow in one round. After that, the client goes on with the next manager in its list.
 const REDIRECTS: usize = 3;
 
 pub struct SessionConfig {
@@ -60,14 +60,13 @@ pub enum SessionEvent {
         manager: String,
     },
     Assignments(Assignments),
-    /// To be kept, and said in the first greeting after a start.
+    /// The latest log position that this node has seen. The agent must persist it, and send it in the first `Hello` after a restart.
     Seen(Seen),
-    /// A manager wants the log of a container of this node.
+    /// A manager requests the log of a container on this node.
     Log(LogRequest),
-    /// A manager has a request about a container of this node.
+    /// A manager requests a reverse tunnel, to send an API request for a container on this node.
     Visit(TunnelRequest),
-    /// The session ended, or no manager opened one. Reports not yet taken are lost with the session: send the state of all tasks
-    /// again after the next `Connected`.
+    /// The session ended, or no manager accepted one. Reports that were still queued are lost, so send the state of all tasks again after the next `Connected`.
     Disconnected {
         reason: String,
     },
@@ -80,12 +79,12 @@ pub enum SessionEvent {
 #[derive(Clone, Debug)]
 pub enum NodeMessage {
     Report(Vec<TaskReport>),
-    /// The tables of this node hold all of the set with this index.
+    /// This node's tables reflect all assignments up to this index.
     Applied(u64),
     Hello(NodeStatus),
 }
 
-/// Starts the session client: it reconnects for ever, trying all managers and following the leader.
+/// Starts the session client. It keeps reconnecting, tries all managers, and follows redirects to the leader.
 pub fn session(config: SessionConfig) -> SessionHandle {
     let (events_sender, events) = mpsc::channel(64);
     let (sender, messages) = mpsc::channel(64);
@@ -114,14 +113,13 @@ struct SessionClient {
     hello: NodeStatus,
     seen: Option<Seen>,
     contents: Contents,
-    /// The digest in the last assignments. The agent applies all assignments, or else starts a new client.
+    /// The digest from the latest assignments. It is safe to report, because the agent either applies all assignments or starts a new client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
-    /// By address: the connections to the managers that have redirected this node since its last session. During an election, all
-    /// nodes ask these managers again and again, and each new connection would cost a TLS handshake.
+    /// Connections to the managers that have redirected this node since its last session, by address. During an election, all nodes ask these managers repeatedly, and each new connection would cost a TLS handshake.
     links: BTreeMap<String, Link>,
 }
 
@@ -131,17 +129,17 @@ struct Link {
     last_read: LastRead,
 }
 
-/// The handle was dropped.
+/// Error: the [`SessionHandle`] was dropped.
 struct Dropped;
 
-/// What came of asking all managers.
+/// The outcome of trying each manager once.
 enum Round {
     Served,
-    /// Why each of them opened no session.
+    /// No manager accepted a session. The text lists each manager's reason.
     Refused(String),
 }
 
-/// A manager's first word.
+/// A manager's response to a session request.
 enum Opened {
     Session(Box<Session>),
     Redirect(String),
@@ -161,7 +159,7 @@ impl SessionClient {
         loop {
             match self.round().await {
                 Err(Dropped) => return,
-                // A session that worked: look for the next leader at once.
+                // The session had worked, so look for the next leader at once.
                 Ok(Round::Served) => {
                     pause = FIRST_PAUSE;
                     told.clear();
@@ -174,7 +172,7 @@ impl SessionClient {
                     }
                 }
             }
-            // Between half and all of it, so that many nodes do not come back together.
+            // Jitter to 50-100% of the backoff, so that many nodes do not reconnect at the same time.
             let jittered = pause.mul_f64(rand::random_range(0.5..1.0));
             tokio::select! {
                 () = tokio::time::sleep(jittered) => {}
@@ -184,17 +182,17 @@ impl SessionClient {
         }
     }
 
-    /// Asks each manager once until one opens a session, and serves that.
+    /// Tries each manager once until one accepts a session, then runs that session.
     async fn round(&mut self) -> Result<Round, Dropped> {
         let mut managers = self.managers.addresses();
-        // Each dead address takes its time, so the dead ones come last.
+        // Try addresses that failed before last, because each may cost a timeout.
         self.failed.retain(|address| managers.contains(address));
         self.links.retain(|address, _| managers.contains(address));
         managers.sort_by_key(|address| self.failed.contains(address));
         let mut listed: BTreeSet<String> = managers.iter().cloned().collect();
         let mut candidates = VecDeque::from(managers);
         let mut redirects = 0;
-        // In order, so that the same reasons make the same text.
+        // Sorted by address, so that the same reasons always produce the same text.
         let mut reasons = BTreeMap::new();
         while let Some(address) = candidates.pop_front() {
             let opened = self.open(&address).await;
@@ -204,7 +202,7 @@ impl SessionClient {
             };
             match opened {
                 Ok(Opened::Session(session)) => {
-                    // The session began with an older greeting. If the session has broken already, `serve` says why.
+                    // If the `Hello` changed while the session was opening, send the new one. A send error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
                         let hello = word(AgentMessage::Status(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
@@ -244,7 +242,7 @@ impl SessionClient {
         self.events.send(event).await.map_err(|_| Dropped)
     }
 
-    /// Drops the words for the previous session: the node says all that matters again in the new one. True: the greeting has changed.
+    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns true if the `Hello` has changed.
     fn discard_stale(&mut self) -> Result<bool, Dropped> {
         let mut has_changed = false;
         loop {
@@ -310,7 +308,7 @@ impl SessionClient {
         Ok(opened)
     }
 
-    /// Serves a session until it ends, or until another manager leads in the place of its silent manager. Returns the reason.
+    /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns the reason.
     async fn serve_until_replaced(&mut self, address: &str, session: Session) -> Result<String, Dropped> {
         let (managers, last_read) = (self.managers.clone(), session.last_read.clone());
         tokio::select! {
@@ -323,7 +321,7 @@ impl SessionClient {
         }
     }
 
-    /// Serves a session until it ends: the reason.
+    /// Runs a session until it ends. Returns the reason.
     async fn serve(&mut self, session: Session) -> Result<String, Dropped> {
         let Session {
             mut incoming,
@@ -331,7 +329,7 @@ impl SessionClient {
             heartbeat,
             ..
         } = session;
-        // Of their own, for this loop waits while the agent is busy with an event.
+        // Heartbeats run in their own task, because this loop blocks while the agent handles an event.
         let period = watch::Sender::new(heartbeat);
         let clock = self.managers.credentials.clock.clone();
         let beats = heartbeats(outgoing.clone(), period.subscribe(), clock);
@@ -364,7 +362,7 @@ impl SessionClient {
         Ok(reason)
     }
 
-    /// Returns what the agent must learn from a message. An error is the reason why the session ends.
+    /// Handles a message from the manager, and returns the event for the agent, if any. An error is the reason to end the session.
     fn hear(
         &mut self,
         message: ManagerToNode,
@@ -424,7 +422,7 @@ fn word(mut word: AgentMessage) -> NodeToManager {
     NodeToManager { message: Some(word) }
 }
 
-/// Ends with the session's queue. Beats at once when the period changed.
+/// Sends heartbeats until the session's queue closes. Sends one at once when the period changes.
 async fn heartbeats(
     outgoing: mpsc::Sender<NodeToManager>,
     mut period: watch::Receiver<Duration>,
@@ -433,7 +431,7 @@ async fn heartbeats(
     loop {
         let now = *period.borrow_and_update();
         tokio::select! {
-            // swarmkit spreads them by a tenth.
+            // Jitter by up to 10%, as swarmkit does.
             () = tokio::time::sleep(now.mul_f64(rand::random_range(0.9..1.0))) => {}
             Ok(()) = period.changed() => {}
         }

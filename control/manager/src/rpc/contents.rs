@@ -14,7 +14,7 @@ use super::wire::{CachedContents, ManagerMessage};
 /// The max number of keys in a `NodeStatus`, whose size is limited. The manager sends the other contents again.
 const MAX_HELD: usize = 4096;
 
-/// The manager's side: the messages that carry `word` to a node.
+/// Manager side: splits a message into one message per content that the node lacks, followed by the assignments without contents.
 pub fn split(word: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
     let ManagerMessage::Assignments(mut assignments) = word else {
         return vec![word];
@@ -37,7 +37,7 @@ pub fn split(word: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage>
 #[error("the manager did not send the content of {0}")]
 pub struct Missing(String);
 
-/// The node's side: the contents that it has, by key. They stay in memory, and outlive sessions.
+/// Node side: the contents that the node has, by key. They are kept in memory across sessions.
 #[derive(Default)]
 pub struct Contents(BTreeMap<String, Bytes>);
 
@@ -55,7 +55,7 @@ impl Contents {
     /// Puts the contents into the assignments, and forgets those that the node no longer needs.
     ///
     /// # Errors
-    /// A content has not come.
+    /// Fails if a content has not been received.
     pub fn fill(&mut self, assignments: &mut Assignments) -> Result<(), Missing> {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
@@ -102,7 +102,7 @@ mod tests {
         )
     }
 
-    /// Takes the words as a node does, and returns how many contents came apart from the assignments.
+    /// Handles the messages as a node does. Returns how many contents arrived separately from the assignments.
     fn hear(contents: &mut Contents, words: Vec<ManagerMessage>) -> usize {
         let apart = words.len() - 1;
         for word in words {

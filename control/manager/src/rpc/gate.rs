@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-/// All connections of this node, both directions. While it is shut, none is made and none works.
+/// Controls all inbound and outbound connections of this node. While the gate is closed, existing and new connections fail.
 #[derive(Default)]
 pub struct Gate {
     token: Mutex<CancellationToken>,
 }
 
 impl Gate {
-    /// The token under which a new connection lives; cancelled already when the gate is shut.
+    /// Returns the cancellation token for a new connection. It is already cancelled if the gate is closed.
     pub fn token(&self) -> CancellationToken {
         self.token.lock().child_token()
     }
@@ -36,12 +36,12 @@ impl Gate {
     }
 }
 
-/// Who is at the other end of a connection to this manager.
+/// The remote end of a connection to this manager.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// Absent without a client certificate.
+    /// The names in the client certificate, if there is one.
     pub names: Option<Arc<CertNames>>,
-    /// Where the connection comes from.
+    /// The connection's source address.
     pub source: Option<IpAddr>,
 }
 

@@ -6,7 +6,7 @@ use skep_orchestrator::size;
 use super::wire::NodeStatus;
 
 impl NodeStatus {
-    /// A node that is unable keeps its tasks and gets no new ones. `Down` would take its tasks away.
+    /// Returns `Unknown` for a node that cannot take tasks, so that it keeps its tasks and gets no new ones. `Down` would take its tasks away.
     pub(crate) fn state(&self) -> NodeState {
         if self.is_unschedulable {
             NodeState::Unknown
@@ -15,14 +15,14 @@ impl NodeStatus {
         }
     }
 
-    /// `message`, shortened so that it can be stored.
+    /// Returns `message`, truncated to the size that the state can store.
     pub(crate) fn problems(&self) -> String {
         let mut message = self.message.clone();
         size::clip(&mut message);
         message
     }
 
-    /// The change that records this greeting in the swarm's state.
+    /// Returns the change that records this status in the swarm's state.
     pub(crate) fn report(&self, node_id: &str) -> ReportNode {
         let told = |text: &String| (!text.is_empty()).then(|| text.clone());
         ReportNode {

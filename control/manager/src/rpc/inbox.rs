@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use skep_model::id::object_id;
 use tokio::sync::oneshot;
 
-/// How long a node may answer no order at all. A node that died a moment ago still has a session with the leader.
+/// How long to wait for a node that responds to no request at all. A node that has just died still has a session with the leader.
 const SILENCE: Duration = Duration::from_secs(5);
-/// How many such spans an order waits while its node answers other orders.
+/// Max number of [`SILENCE`] periods that a request waits while its node responds to other requests.
 const SPANS: usize = 12;
 
-/// Orders that no node has answered yet.
+/// Stream requests that are waiting for their node to respond.
 pub struct Inbox<T> {
     waiting: Mutex<BTreeMap<String, Waiting<T>>>,
 }
@@ -23,17 +23,17 @@ pub struct Inbox<T> {
 struct Waiting<T> {
     node_id: String,
     begun: oneshot::Sender<T>,
-    /// The node answered another order lately.
+    /// Whether the node has responded to another request in the current wait period.
     is_node_busy: bool,
 }
 
-/// One order's place; dropping it gives it up.
+/// Handle to one pending request. Dropping it cancels the request.
 pub struct Pending<T> {
     entry: Entry<T>,
     begun: oneshot::Receiver<T>,
 }
 
-/// Takes itself out of the inbox.
+/// Removes the request from [`Inbox`] when dropped.
 struct Entry<T> {
     inbox: Arc<Inbox<T>>,
     id: String,
@@ -46,18 +46,18 @@ impl<T> Drop for Entry<T> {
 }
 
 impl<T> Pending<T> {
-    /// What the node's first piece must say.
+    /// Returns the request id, which the node must send in its first chunk.
     pub fn id(&self) -> &str {
         &self.entry.id
     }
 
-    /// Waits until the node begins; `None` if that takes too long.
+    /// Waits until the node opens the stream. Returns `None` on timeout.
     pub async fn begun(mut self) -> Option<T> {
         for _ in 0..SPANS {
             if let Ok(begun) = tokio::time::timeout(SILENCE, &mut self.begun).await {
                 return begun.ok();
             }
-            // Without an entry, the node's answer is being handed over.
+            // A missing entry means that the node's stream is just being delivered, so keep waiting.
             if let Some(waiting) = self.entry.inbox.waiting.lock().get_mut(&self.entry.id)
                 && !std::mem::take(&mut waiting.is_node_busy)
             {
@@ -77,7 +77,7 @@ impl<T> Default for Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// A place for what a node will be asked for.
+    /// Registers a request for a stream from `node_id`.
     pub fn wait_for(self: &Arc<Inbox<T>>, node_id: &str) -> Pending<T> {
         let (tell, begun) = oneshot::channel();
         let id = object_id(rand::random());
@@ -96,7 +96,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Who waits for what `node_id` begins to send; `None` if nobody does (any more).
+    /// Removes the request `id` of `node_id`, and returns the sender that delivers the stream. Returns `None` if nobody is waiting for it.
     pub fn take(&self, id: &str, node_id: &str) -> Option<oneshot::Sender<T>> {
         let mut waiting = self.waiting.lock();
         if waiting.get(id)?.node_id != node_id {

@@ -17,7 +17,7 @@ use tonic::{Status, Streaming};
 
 use super::wire::TunnelChunk;
 
-/// Pieces that wait to be sent; the writer waits when it is full.
+/// Capacity of the send queue, in chunks. The writer waits when it is full.
 pub const PIECES: usize = 8;
 const PIECE_SIZE: usize = 64 << 10;
 
@@ -35,7 +35,7 @@ pub enum End {
     Called,
 }
 
-/// Makes a connection of a stream in each direction. Dropping it ends both.
+/// Combines the two directions of a gRPC call into a byte stream. Dropping it closes both directions.
 pub fn line(end: End, incoming: Streaming<TunnelChunk>, outgoing: mpsc::Sender<TunnelChunk>) -> Line {
     let incoming = Incoming {
         end,
@@ -49,17 +49,16 @@ pub fn line(end: End, incoming: Streaming<TunnelChunk>, outgoing: mpsc::Sender<T
     Box::new(tokio::io::join(StreamReader::new(incoming), outgoing))
 }
 
-/// Keeps the gRPC stream until it is dropped: the other direction may go on.
+/// The read half. It keeps the gRPC stream even after EOF, because the other direction may still be in use.
 struct Incoming {
     end: End,
-    /// There until it is dropped.
+    /// Always `Some`, except during drop.
     pieces: Option<Streaming<TunnelChunk>>,
     has_ended: bool,
 }
 
 impl Drop for Incoming {
-    /// A caller that drops the answer cancels the call, and what it has not sent yet is lost. So it waits until the other end has had
-    /// enough.
+    /// On the client, drains the response stream in the background until the server closes it. Dropping the stream would cancel the call and lose the data that has not been sent yet.
     fn drop(&mut self) {
         if self.end == End::Caller
             && let Some(mut pieces) = self.pieces.take()
@@ -154,7 +153,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(20);
 
-    /// Hands on what it is called with.
+    /// A server that sends each accepted stream to a channel.
     struct Called(mpsc::Sender<Line>);
 
     #[tonic::async_trait]
@@ -247,7 +246,7 @@ mod tests {
             let reading = tokio::time::timeout(SOON, left.read_u8()).await;
             assert!(reading.unwrap().is_err());
             if is_caller_left {
-                // It would go on for ever with a log that nobody reads.
+                // Otherwise it would keep sending a log that nobody reads.
                 let writing = async { while left.write_all(&[7; 1000]).await.is_ok() {} };
                 tokio::time::timeout(SOON, writing).await.unwrap();
             }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-/// How many hints are kept. The oldest hint goes first.
+/// Max number of hints. The oldest hint is dropped first.
 const HINTS: usize = 16;
 
-/// All addresses are `host:port`.
+/// Overrides for the addresses of managers that have moved. All addresses are `host:port`.
 #[derive(Default)]
 pub struct Moves {
     own: String,
@@ -19,9 +19,9 @@ pub struct Moves {
 
 #[derive(Default)]
 struct Inner {
-    /// By node id: the address in the membership, and the address now.
+    /// For each node id, the address in the membership and the current address.
     moved: BTreeMap<String, (String, String)>,
-    /// Addresses where some manager may be.
+    /// Candidate addresses at which a manager may be reachable.
     hints: VecDeque<String>,
 }
 
@@ -38,7 +38,7 @@ impl Moves {
         &self.own
     }
 
-    /// Where to dial the node that the caller expects at `address`.
+    /// Returns the address to dial for a node that is listed at `address`.
     pub fn follow(&self, node_id: &str, address: &str) -> String {
         match self.inner.lock().moved.get(node_id) {
             Some((listed, now)) if listed == address => now.clone(),
@@ -46,7 +46,7 @@ impl Moves {
         }
     }
 
-    /// A manager that the membership lists at `listed` says that it is at `now`.
+    /// Records that a manager which the membership lists at `listed` has reported the address `now`.
     pub fn note(&self, node_id: &str, listed: &str, now: &str) {
         let mut inner = self.inner.lock();
         if listed == now {

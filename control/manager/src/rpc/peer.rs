@@ -1,5 +1,4 @@
-//! Secures a connection between the two nodes of a move or a copy of volumes. Both nodes show their certificates. Each accepts only the node
-//! and the keys that the swarm's state names. A manager that relays such a connection sees only TLS records.
+//! Secures a connection between the two nodes of a volume move or replication. Both nodes present their certificates. Each accepts only the node and the keys that the swarm's state names. A manager that relays such a connection sees only TLS records.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use super::line::Line;
 use super::tls;
 use crate::ca::Identity;
 
-/// The source's side of the handshake. The caller limits the time.
+/// Performs the source node's side of the handshake. The caller must apply a timeout.
 ///
 /// # Errors
 /// The handshake failed, or the other end is not `peer`.
@@ -29,7 +28,7 @@ pub async fn connect_peer(line: Line, identity: &Identity, peer: &MovePeer) -> i
     Ok(Box::new(stream))
 }
 
-/// The target's side of the handshake. Also returns the other end's node id. The caller limits the time.
+/// Performs the target node's side of the handshake, and also returns the peer's node id. The caller must apply a timeout.
 ///
 /// # Errors
 /// The handshake failed, or the other end is none of `peers`.

@@ -1,5 +1,4 @@
-//! Sends a large word of a session in pieces. At both ends of a stream, tonic keeps a buffer as large as the largest message so far. A
-//! complete set of items lists all nodes, so the leader's buffers would grow with the square of the nodes.
+//! Splits large session messages into chunks. At both ends of a stream, tonic keeps a buffer as large as the largest message so far. A complete set of assignments lists all nodes, so without chunking the leader's buffers would grow quadratically with the number of nodes.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -7,10 +6,10 @@ use skep_model::MAX_MESSAGE;
 
 use super::wire::{Chunk, ManagerMessage, ManagerToNode};
 
-/// The most bytes in one piece.
+/// Max size of one chunk, in bytes.
 const PIECE: usize = 16 << 10;
 
-/// The manager's side: the messages that carry `word`. Whole words may be sent between them, but no pieces of another word.
+/// Manager side: splits a message into chunks if it is large. Unsplit messages may be sent between the chunks, but chunks of different messages must not be interleaved.
 pub fn cut(word: ManagerMessage) -> Vec<ManagerMessage> {
     if word.encoded_len() <= PIECE {
         return vec![word];
@@ -34,15 +33,15 @@ pub enum PieceError {
     Decode(DecodeError),
 }
 
-/// The node's side: the pieces that have arrived of the current word.
+/// Node side: buffers the chunks of the message that is being received.
 #[derive(Default)]
 pub struct Pieces(Vec<u8>);
 
 impl Pieces {
-    /// Returns the word that `message` is or completes. `None` if more pieces follow, or if only later versions know the word.
+    /// Returns the complete message once it is available. Returns `None` if more chunks follow, or if only later versions know this kind of message.
     ///
     /// # Errors
-    /// The pieces make no message, or one that is too large.
+    /// Fails if the reassembled message is too large or cannot be decoded.
     pub fn join(&mut self, message: ManagerToNode) -> Result<Option<ManagerMessage>, PieceError> {
         let Some(ManagerMessage::Chunk(piece)) = message.message else {
             return Ok(message.message);

@@ -40,7 +40,7 @@ impl Report {
         messages
     }
 
-    /// The bytes that the decoded message takes even if all its elements are empty.
+    /// Returns the memory, in bytes, that the decoded message takes even if all its elements are empty.
     pub fn decoded_overhead(&self) -> usize {
         let reports = self.reports.iter();
         reports

@@ -20,7 +20,7 @@ use skep_model::CertNames;
 use crate::ca::Identity;
 use crate::ca::names::names;
 
-/// What a connection for pulses offers as its protocol (ALPN): HTTP/2 as on all others, but on a thread of its own.
+/// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated thread.
 pub const PULSES: &[u8] = b"skep-pulses";
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum TlsError {
     Verifier(#[source] rustls::server::VerifierBuilderError),
 }
 
-/// A moment at which every certificate of a swarm has begun and none has ended.
+/// Reports a fixed time at which all of a swarm's certificates are valid. This disables the expiry check.
 #[derive(Debug)]
 struct Dawn;
 
@@ -46,7 +46,7 @@ impl TimeProvider for Dawn {
     }
 }
 
-/// What the certificate at the other end says; `None` without one, or if it is no node's.
+/// Returns the names in the peer's certificate. `None` if there is no certificate, or if it is not a node certificate.
 pub fn names_of(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertNames> {
     names(certificates?.first()?)
 }
@@ -63,7 +63,7 @@ fn roots(root_pem: &str) -> Result<RootCertStore, TlsError> {
     Ok(store)
 }
 
-/// All in a PEM text: two roots while a new one takes over, a certificate with the one it was signed through.
+/// Parses all certificates in a PEM text. There are two during a root rotation, or if a certificate comes with its intermediate.
 fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
@@ -77,8 +77,7 @@ fn key(identity: &Identity) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-/// A manager's port: a client without a certificate is let in, for a joining node has none; every method decides by
-/// the certificate whom it serves.
+/// Returns the TLS config for a manager's port. The client certificate is optional, because a joining node has none. Each method authorizes its caller by the certificate.
 pub fn server(identity: &Identity) -> Result<ServerConfig, TlsError> {
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(&identity.root_pem)?), provider())
@@ -98,7 +97,7 @@ pub fn server(identity: &Identity) -> Result<ServerConfig, TlsError> {
     Ok(config)
 }
 
-/// A member calling a manager.
+/// Returns the TLS config with which a swarm member calls a manager.
 pub fn member(identity: &Identity) -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .with_root_certificates(roots(&identity.root_pem)?)
@@ -111,7 +110,7 @@ pub fn member(identity: &Identity) -> Result<ClientConfig, TlsError> {
     Ok(config)
 }
 
-/// A joining node that knows the root already.
+/// Returns the TLS config for a joining node that already has the root certificate.
 pub fn pinned(root_pem: &str) -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .with_root_certificates(roots(root_pem)?)
@@ -120,8 +119,7 @@ pub fn pinned(root_pem: &str) -> Result<ClientConfig, TlsError> {
     Ok(config)
 }
 
-/// A joining node that fetches the root: whoever answers is believed, because the digest of what it answers is
-/// checked against the token before anything else is said.
+/// Returns the TLS config with which a joining node fetches the root certificate. It accepts any server. That is safe, because the root's digest is checked against the token before anything else is sent.
 pub fn unverified() -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .dangerous()

@@ -14,8 +14,7 @@ use crate::ca::{Identity, UnlockKey};
 use crate::manager::Manager;
 use crate::raft::store::Store;
 
-/// Starts the stopped manager of this node as the only one of its swarm. Everything its log holds is kept. `listen` and
-/// `advertise` replace the stored ones where they are given. `after`: see [`super::kept::take_back`].
+/// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log. `listen` and `advertise`, if given, replace the stored addresses. `after` is the generation that [`super::kept::take_back`] returned.
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,

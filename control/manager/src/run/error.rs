@@ -12,7 +12,7 @@ use crate::raft::store::GroupError;
 use crate::rpc::client::ClientError;
 use crate::server::ServerError;
 
-/// For users, whatever of a node's files is missing or damaged.
+/// The advice appended to every error about a missing or damaged swarm file.
 pub const WAY_BACK: &str = "Nothing was changed. Put the file back from a backup, or give up what this node has of its swarm with `docker swarm leave --force`";
 
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum RunError {
     Unfinished { step: Step },
     #[error("this node is part of a swarm already")]
     AlreadyMember,
-    /// Another unlock key is needed, or one at all.
+    /// The unlock key is missing or wrong.
     #[error("what this node stored is locked")]
     Locked,
     #[error("the swarm's unlock key")]
@@ -65,7 +65,7 @@ pub enum RunError {
     Group(#[from] GroupError),
     #[error(transparent)]
     Server(#[from] ServerError),
-    #[error("start a thread for the pulses between managers")]
+    #[error("start a thread for the heartbeats between managers")]
     Thread(#[source] std::io::Error),
     #[error("the first command was not committed: {0}")]
     FirstCommand(#[source] ControlError),
@@ -73,7 +73,7 @@ pub enum RunError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Swarm's text; nothing was changed.
+    /// The message is Swarm's. Nothing was changed.
     #[error("invalid join token")]
     InvalidToken,
     #[error("remote CA does not match fingerprint. Expected: {expected}")]
@@ -82,7 +82,7 @@ pub enum JoinError {
     NoRemote,
     #[error("the manager could not be reached: {last}")]
     Unreachable { last: String },
-    /// The manager's own words.
+    /// The manager refused the join, with this message.
     #[error("{0}")]
     Refused(String),
     #[error("the leader did not take this manager into the swarm: {0}")]

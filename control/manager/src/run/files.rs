@@ -18,17 +18,17 @@ use crate::raft::past;
 
 pub(super) const FACTS: &str = "node.json";
 pub(super) const RAFT: &str = "raft";
-/// The format of the whole state directory. Development builds stored none.
+/// The format version of the entire state directory. Development builds stored no version.
 const FORMAT: u32 = 1;
 
-/// What a member of a swarm knows of itself between two runs, beside its identity (`node.json` in the state directory).
+/// What a swarm member persists about itself across restarts, apart from its identity (`node.json` in the state directory).
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Facts {
-    /// 0 for a worker.
+    /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
     pub listen: SocketAddr,
     pub advertise: String,
-    /// `host:port` of the managers at the time of the join; the assignments tell of newer ones.
+    /// The managers' `host:port` addresses at the time of the join. Later changes arrive with the assignments.
     pub managers: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ struct Content {
     facts: Facts,
 }
 
-/// The file's content: a flipped bit in an address or a Raft id must not go unnoticed.
+/// The file's content with a checksum, so that a flipped bit in an address or a Raft id is detected.
 #[derive(Serialize, Deserialize)]
 struct Checked {
     #[serde(flatten)]
@@ -98,7 +98,7 @@ pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Makes this node a member from the next start on.
+/// Persists the identity and `node.json`, which makes this node a member from its next start on.
 pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &Facts) -> Result<(), RunError> {
     identity.store(state_dir, None)?;
     store_facts(state_dir, facts)
@@ -119,7 +119,7 @@ pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Removes the Raft store: of a node that is no manager any more, or not yet.
+/// Removes the Raft store, for a node that is no longer a manager, or not yet one.
 pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
     let path = raft_dir(state_dir);
     remove(&past::file_of(&path))?;
@@ -153,7 +153,7 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, &flipped).unwrap();
             assert!(check_format(directory.path()).is_ok(), "bit {bit}");
-            // A space may become another one.
+            // A space may turn into another whitespace character.
             assert!(
                 !matches!(stored_facts(directory.path()), Ok(found) if found != Some(facts.clone())),
                 "bit {bit}"

@@ -1,8 +1,7 @@
 //! The first calls of a joining node, with their timeouts and errors such as "remote CA does not match fingerprint". The other steps
 //! of a join are in `join.rs`.
 //!
-//! The node fetches the root certificate from whoever answers, and checks that certificate against the join token. Only then does the
-//! node send the token and ask for its own certificate. For that call, TLS trusts only this root.
+//! The node fetches the root certificate from an unverified server, and checks that certificate against the join token. Only then does the node send the token and ask for its own certificate. For that call, TLS trusts only this root.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +43,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     let mut client = client(Trust::Anyone(config), address)?;
     let root_pem = match timely(CALL_TIMEOUT, (), |request| client.get_root(request)).await {
         Ok(reply) => reply.root_pem,
-        // It speaks gRPC, but has no such service.
+        // The server speaks gRPC, but lacks Skep's CA service.
         Err(status) if status.code() == Code::Unimplemented => {
             return Err(JoinError::Refused(format!(
                 "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/move.md says how to move a swarm"
@@ -60,7 +59,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     Ok(root_pem)
 }
 
-/// Presents the token and a request to a manager whose certificate that root signed.
+/// Sends the token and a certificate request to a manager. The manager's certificate must be signed by `root_pem`.
 pub async fn issue(
     address: &str,
     root_pem: &str,

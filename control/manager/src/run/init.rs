@@ -18,31 +18,30 @@ use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
 use crate::raft::store::Store;
 
-/// Of [`Moment`]: certificates of a swarm are newer than what a node in no swarm knows.
+/// The [`Moment`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than the default of a node outside any swarm.
 const FIRST_GENERATION: u64 = 1;
 
-/// What a new swarm is made from. Zeros and empty lists mean Swarm's defaults.
+/// The parameters of a new swarm. Zeros and empty lists select Swarm's defaults.
 #[derive(Clone, Debug)]
 pub struct InitParams {
     pub spec: ClusterSpec,
     pub default_address_pools: Vec<String>,
-    /// Prefix length; 0 = 24.
+    /// The prefix length of new subnets. 0 means 24.
     pub subnet_size: u32,
-    /// 0 = 4789.
+    /// The VXLAN port. 0 means 4789.
     pub data_path_port: u32,
-    /// Routable address of this node, without port.
+    /// This node's routable address, without a port.
     pub address: String,
-    /// Empty = `address`.
+    /// The address for overlay traffic. If empty, `address` is used.
     pub data_path_address: String,
     pub description: NodeDescription,
     pub availability: Availability,
-    /// The newest level that this version knows: the swarm starts at it.
+    /// The highest cluster version that this binary supports. The swarm starts at this version.
     pub newest_level: u32,
     pub clock: Clock,
 }
 
-/// Makes a swarm: CA, tokens, keys, a single-member Raft, and the first command. Fails if this node is in a swarm already. On
-/// an error, nothing remains of the new one.
+/// Creates a swarm: CA, tokens, keys, a single-member Raft group, and the first command. Fails if this node is already in a swarm. On an error, nothing remains of the new swarm.
 pub async fn init(
     state_dir: &Path,
     listen: SocketAddr,
@@ -94,10 +93,10 @@ pub async fn init(
     }
 }
 
-/// A swarm's record with nothing but new keys, a new root certificate and new join tokens.
+/// Returns a cluster record that contains only new keys, a new root certificate and new join tokens.
 ///
 /// # Errors
-/// When the root certificate cannot be made.
+/// Fails if the root certificate cannot be created.
 pub fn new_keys() -> Result<Cluster, RunError> {
     Ok(with_keys(&Authority::make()?))
 }
@@ -135,7 +134,7 @@ fn first_command(
             String::new()
         },
         spec,
-        // Swarm shows the default to who gave neither pools nor a size.
+        // Swarm shows the default pools to users who specified neither pools nor a subnet size.
         default_address_pools_set: !params.default_address_pools.is_empty() || params.subnet_size == 0,
         default_address_pools: params.default_address_pools,
         subnet_size: or(params.subnet_size, 24),

@@ -28,19 +28,19 @@ use crate::server::bind;
 
 /// How long a new voter may take to apply the log that it has copied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a manager that gives up tries to tell the others.
+/// How long a manager that aborts its join tries to notify the other managers.
 const TELL: Duration = Duration::from_secs(5);
 
-/// What a joining node says of itself.
+/// The information that a joining node sends about itself.
 #[derive(Clone, Debug)]
 pub struct JoinParams {
-    /// Routable address of this node, without port.
+    /// This node's routable address, without a port.
     pub address: String,
-    /// Empty = `address`.
+    /// The address for overlay traffic. If empty, `address` is used.
     pub data_path_address: String,
     pub description: NodeDescription,
     pub availability: Availability,
-    /// The newest level that this version knows.
+    /// The highest cluster version that this binary supports.
     pub newest_level: u32,
     pub clock: Clock,
 }
@@ -52,8 +52,7 @@ pub struct Joined {
     pub running: Option<RunningManager>,
 }
 
-/// Joins a swarm as worker or manager, as the token says. `remote_addrs`: `host:port` of managers. On an error this node
-/// is in no swarm.
+/// Joins a swarm as a worker or a manager, depending on the token. `remote_addrs` are the `host:port` addresses of managers. After an error, this node is in no swarm.
 pub async fn join(
     state_dir: &Path,
     listen: SocketAddr,
@@ -64,7 +63,7 @@ pub async fn join(
 ) -> Result<Joined, JoinError> {
     whole::prepare(state_dir, Step::Join)?;
     let newest_level = params.newest_level;
-    // Before anything is asked for: a manager that cannot listen must not become one. A worker needs no port.
+    // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A worker needs no port, so the error is checked later.
     let listener = bind(listen).await;
     let clock = params.clock.clone();
     let joined = async {
@@ -81,7 +80,7 @@ pub async fn join(
             managers: managers.addresses.clone(),
         };
         let begun = async {
-            // Before the others count on this node: if it crashes now, it goes on with the join when it starts.
+            // Persist before the other managers rely on this node, so that it resumes the join after a crash.
             files::store(state_dir, &identity, &facts)?;
             if identity.role == Role::Worker {
                 return whole::finish(state_dir).map(|()| None).map_err(JoinError::from);
@@ -125,7 +124,7 @@ fn without(managers: &Managers, own: &str) -> Managers {
     others
 }
 
-/// Tells the managers that this node does not join after all. Without this word, they clean up later.
+/// Tells the managers that this node aborts its join. If they miss this, they clean up later.
 async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
     let client = NodeClient::new(Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
@@ -187,7 +186,7 @@ async fn first_certificate(
                     },
                 });
             }
-            // Only one that was not there is passed over: an answer holds for all managers.
+            // Try the next manager only if this one was unreachable. A refusal would be the same from all managers.
             Err(error @ JoinError::Unreachable { .. }) => last = error,
             Err(error) => return Err(error),
         }
@@ -195,23 +194,22 @@ async fn first_certificate(
     Err(last)
 }
 
-/// Asks the leader to be made a voter, and waits until this member has the swarm's state. On an error the manager is stopped.
+/// Asks the leader to make this manager a voter, and waits until it has the swarm's state. On an error, the manager is stopped.
 ///
-/// A manager that may be a voter never gives up, because the quorum may need it. Its join counts as done, and the agent
-/// goes on asking ([`super::promote::enter`]).
+/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as done, and the agent keeps retrying ([`super::promote::enter`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,
     others: Managers,
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
-    // Before this manager can be a voter: no later step may fail.
+    // Finish the step before this manager can become a voter, because nothing may fail after that.
     let asked = match whole::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),
     };
     if let Err(error) = asked {
-        // No entry may arrive between the look at the log and the stop.
+        // Close all connections, so that no entry arrives between checking the log and stopping.
         running.gate.shut();
         let may_vote = match &error {
             JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),

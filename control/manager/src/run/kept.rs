@@ -11,10 +11,10 @@ use crate::ca::identity::{CERT, ROOT};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::past;
 
-/// The folder's name ends with the generation of the swarm that went on.
+/// Prefix of the directory's name. The suffix is the generation of the swarm that continued without this manager.
 const PREFIX: &str = "before-new-cluster-";
 
-/// The folders with such stores, the newest last.
+/// Lists the directories with retained stores, oldest first.
 pub fn kept(state_dir: &Path) -> Vec<PathBuf> {
     let entries = disk::list(state_dir).into_iter().flatten();
     let mut found: Vec<(u64, PathBuf)> = entries
@@ -28,7 +28,7 @@ fn generation(folder: &Path) -> Option<u64> {
     folder.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// Moves the store of a stopped manager aside, with all that it needs to start again.
+/// Moves the store of a stopped manager to a new directory, together with everything that it needs to start again.
 pub(super) fn keep(
     state_dir: &Path,
     facts: &Facts,
@@ -47,17 +47,16 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// Makes this node the manager again that it was before its swarm went on without it, from its next start on. Returns the generation of
-/// the swarm that went on. Returns 0 and does nothing if this node is a manager, or nothing was kept. Blocking.
+/// Restores the newest retained store, so that from its next start on this node is again the manager that it was. Returns the generation of the swarm that continued without it. Returns 0 and does nothing if this node is a manager, or if no store was retained. Blocking.
 ///
 /// # Errors
-/// A file cannot be moved. It can be tried again.
+/// Fails if a file cannot be moved. The call is safe to retry.
 pub fn take_back(state_dir: &Path) -> Result<u64, RunError> {
     let is_worker = files::stored_facts(state_dir)?.is_some_and(|facts| facts.raft_id == 0);
     let Some(folder) = kept(state_dir).pop().filter(|_| is_worker) else {
         return Ok(0);
     };
-    // The facts last: until then the node is a worker.
+    // Move `node.json` last. Until then, the node is still a worker.
     for name in [past::FILE, RAFT, ROOT, CERT, FACTS] {
         put(&folder.join(name), &state_dir.join(name))?;
     }

@@ -8,11 +8,9 @@ use crate::ca::{Identity, UnlockKey};
 use crate::raft::seal::{self, SealError};
 use crate::raft::store::KEYS;
 
-/// Locks the Raft store and the node's key with `new`, or opens them for `None`. `old` is what they are locked with now.
-/// Fails if neither key opens them. Blocking.
+/// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the current unlock key. Fails if neither key opens them. Blocking.
 ///
-/// The two files cannot change at once. Both keys open the Raft keys while the node's key changes, so after a crash the unlock key that
-/// opens the node's key also opens the store.
+/// The two files cannot be changed atomically. So both unlock keys open the Raft keys while the node's key is rewritten. After a crash, whichever unlock key opens the node's key also opens the store.
 pub fn relock(
     state_dir: &Path,
     identity: &Identity,
@@ -22,7 +20,7 @@ pub fn relock(
     let keys = files::raft_dir(state_dir).join(KEYS);
     let lock_with = |locks: &[Option<&UnlockKey>]| {
         match seal::relock(&keys, old, locks) {
-            // An earlier call failed at its very end.
+            // An earlier call had already switched to `new` when it failed.
             Err(SealError::Locked) => seal::relock(&keys, new, locks),
             done => done,
         }

@@ -18,9 +18,7 @@ use crate::rpc::client::NodeClient;
 /// How long the first copy of the state may take.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the manager of a member whose certificate says that it is one. It is no Raft member before [`enter`].
-/// `raft_id` is what the swarm gave it. A store with another id is left from an earlier time as a manager, and is
-/// removed. `told`: see `ManagerConfig::told`.
+/// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member until [`enter`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left over from an earlier period as a manager, and is removed. For the roster, see `ManagerConfig::told`.
 pub async fn promote(
     state_dir: &Path,
     identity: &Identity,
@@ -45,7 +43,7 @@ pub async fn promote(
     files::make_dir(&files::raft_dir(state_dir))?;
     let (facts, store) = (Facts { raft_id, ..facts }, Store::new(config.newest_level));
     let running = start::assemble(config, store).await?;
-    // After the store exists: a start finds one that the facts speak of.
+    // Write `node.json` only after the store exists, so that a restart finds the store that the file refers to.
     match files::store_facts(state_dir, &facts) {
         Ok(()) => Ok(running),
         Err(error) => {
@@ -55,8 +53,7 @@ pub async fn promote(
     }
 }
 
-/// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state. Fails if the leader
-/// cannot reach it at that address.
+/// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state. Fails if the leader cannot reach this manager at its advertised address.
 pub async fn enter(running: &RunningManager, managers: Managers) -> Result<(), JoinError> {
     let client = NodeClient::new(running.credentials(managers));
     client
@@ -71,9 +68,7 @@ pub async fn enter(running: &RunningManager, managers: Managers) -> Result<(), J
     }
 }
 
-/// Stops the manager of a node that is a worker from now on, if it runs, and removes its store. `generation` is that of the
-/// swarm. If it is later than the manager knew, the swarm went on without this manager, and the store is kept
-/// (`super::kept`), locked with `lock`.
+/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's current generation. If it is newer than the one that the manager knew, the swarm continued without this manager. The store is then retained (`super::kept`), locked with `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

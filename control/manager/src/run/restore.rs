@@ -26,7 +26,7 @@ use crate::raft::seed::seed;
 use crate::raft::store::Store;
 use crate::rpc::client::greet::is_manager_at;
 
-/// Where a worker listens if it was promoted after the backup.
+/// The port to try for a node that is a worker in the backup, because it may have been promoted since.
 const USUAL_PORT: u16 = 2377;
 
 /// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error, nothing of the swarm
@@ -61,7 +61,7 @@ pub async fn restore(
     Ok((started?, lock))
 }
 
-/// The address of a node of the backup where a manager of that swarm answers.
+/// Returns the address of a node from the backup on which a manager of that swarm still responds.
 async fn living_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
     let root_pem = root::trusted(state.cluster.as_ref()?);
     let addresses = state.nodes.values().filter_map(|node| {

@@ -39,27 +39,27 @@ use crate::server::{Desk, Guard, bind, serve, serve_pulses};
 
 /// How long the loops may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the Raft core may take to say who its members are. One that never became a member knows none.
+/// How long to wait for the Raft core to report its membership. A manager that never became a member reports none.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the only manager of a swarm may take to lead: its state is applied anew first.
+/// How long the only manager of a swarm may take to become leader. It first has to replay its log.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections that wait for the thread that serves pulses.
+/// Capacity of the queue of accepted connections that wait for the heartbeat thread.
 const PULSES: usize = 16;
 
-/// What a manager is started from.
+/// The parameters for starting a manager.
 #[derive(Clone, Debug)]
 pub struct ManagerConfig {
     pub state_dir: PathBuf,
     pub listen: SocketAddr,
-    /// `host:port` that other nodes reach this manager by.
+    /// The `host:port` at which other nodes reach this manager.
     pub advertise: String,
     pub identity: Identity,
     pub raft_id: u64,
-    /// Opens the store where managers are locked.
+    /// The key that unlocks the store if autolock is on.
     pub unlock: Option<UnlockKey>,
-    /// The newest level that this version knows ([`skep_orchestrator::level`]).
+    /// The highest cluster version that this binary supports ([`skep_swarm::core::level`]).
     pub newest_level: u32,
-    /// The managers as this node was last told of them: whom to believe until its own state says more.
+    /// The latest list of managers that this node received. It decides whom to trust until the manager's own state is newer.
     pub told: Roster,
     pub clock: Clock,
 }
@@ -74,7 +74,7 @@ impl Facts {
         }
     }
 
-    /// What `start` takes.
+    /// Builds the config for `start`.
     pub fn manager_config(
         &self,
         state_dir: &Path,
@@ -95,12 +95,12 @@ impl Facts {
     }
 }
 
-/// A manager at work: Raft member, node RPC, and the leader's loops while it leads.
+/// A running manager: the Raft member, the node RPC server and, while it is the leader, the leader's loops.
 pub struct RunningManager {
     pub manager: Manager,
     pub identity: Identity,
     pub raft_id: u64,
-    /// `host:port`.
+    /// The `host:port` at which other nodes reach this manager.
     pub advertise: String,
     pub(super) group: Arc<Group>,
     pub(super) proposer: Arc<Proposer>,
@@ -112,7 +112,7 @@ pub struct RunningManager {
     life: Life,
 }
 
-/// Ends a manager that is dropped without [`RunningManager::stop`], so that its port and its store become free.
+/// Shuts down a manager that is dropped without [`RunningManager::stop`], to release its port and its store.
 struct Life {
     group: Arc<Group>,
     gate: Arc<Gate>,
@@ -131,7 +131,7 @@ impl Drop for Life {
     }
 }
 
-/// Starts the manager of a node that is one already. Fails if a part of its store is missing, damaged or locked.
+/// Starts the manager on a node that is already a manager. Fails if a part of its store is missing, damaged or locked.
 pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     let store = Store {
         newest_level: config.newest_level,
@@ -147,8 +147,7 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     Ok(running)
 }
 
-/// Starts the only manager of a swarm. Former managers may be back, so all connections stay shut until `first` has worked and
-/// `finish` has stored the outcome. `first` is repeated while there is no leader. On an error, the manager is stopped.
+/// Starts the only manager of a swarm. Former managers may be back, so all connections stay closed until `first` has succeeded and `finish` has stored the outcome. `first` is retried while there is no leader. On an error, the manager is stopped.
 pub(super) async fn start_alone<T, F: Future<Output = Result<T, ControlError>>>(
     config: ManagerConfig,
     store: Store,
@@ -189,7 +188,7 @@ pub(super) async fn assemble_on(
     let credentials = Credentials {
         identity: current.clone(),
         own_manager: None,
-        // Members are called by their node ids: the Raft membership says who is one.
+        // Members are dialed by node id, and the Raft membership decides who is a member. So no list of managers is needed.
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
     };
@@ -239,7 +238,7 @@ pub(super) async fn assemble_on(
     let spawn = |work: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
         let stop = stop.clone();
         tasks.spawn(async move {
-            // `None` is the stop itself.
+            // The result is ignored: `None` only means that `stop` was cancelled.
             stop.run_until_cancelled(work).await
         });
     };
@@ -291,7 +290,7 @@ impl RunningManager {
         self.group.peers().dial_anew();
     }
 
-    /// For calls of this node to the others.
+    /// Returns the credentials for this node's calls to the other managers.
     pub(super) fn credentials(&self, others: Managers) -> Credentials {
         Credentials {
             identity: self.renewed.subscribe(),
@@ -301,22 +300,22 @@ impl RunningManager {
         }
     }
 
-    /// What this manager takes for the time.
+    /// Returns this manager's clock.
     pub fn clock(&self) -> &Clock {
         self.group.clock().own()
     }
 
-    /// Whether this member knows itself as a voter. One that was promoted and has not been taken in yet does not.
+    /// Whether this manager is a voter according to its own membership. False after a promotion, until the leader has added it.
     pub fn is_voter(&self) -> bool {
         let raft_id = self.raft_id;
         self.group.membership().voter_ids().any(|id| id == raft_id)
     }
 
-    /// Whether it is a voter that the others look for at its own address: that may have changed while it was away.
+    /// Whether this manager is a voter and is listed with its current address. The address may have changed while it was down.
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let known = membership.get_node(&self.raft_id);
-        // The state hears of a new address after the membership does, and a request may break off in between.
+        // Check the state too. It gets a new address after the membership does, and the request may be interrupted in between.
         let state = self.manager.state().borrow().clone();
         let told = state
             .nodes
@@ -326,8 +325,7 @@ impl RunningManager {
         self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
     }
 
-    /// Hands the lead over, ends the loops and closes the connections. The store closes with the last request that is under
-    /// way. The member stays a member of its swarm.
+    /// Transfers leadership, stops the loops and closes the connections. The store closes when the last request in flight ends. This manager remains a member of its swarm.
     pub async fn stop(self) {
         self.proposer.hand_over().await;
         self.gate.shut();

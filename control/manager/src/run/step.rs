@@ -1,6 +1,6 @@
 //! Names the steps that change a node's membership. `whole.rs` detects a step that was interrupted.
 
-/// What changes a node's membership.
+/// An operation that changes a node's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Init,
@@ -21,7 +21,7 @@ impl Step {
         }
     }
 
-    /// What users run for this step.
+    /// Returns the command that users run for this step.
     pub fn command(self) -> String {
         match self {
             Step::Restore => "skep restore".to_string(),

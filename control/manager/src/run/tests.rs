@@ -73,7 +73,7 @@ async fn first() -> Node {
     first_at(level::NEWEST).await
 }
 
-/// The first manager of a swarm, of a version whose newest level is `newest_level`.
+/// Starts the first manager of a swarm, with a version whose newest feature level is `newest_level`.
 async fn first_at(newest_level: u32) -> Node {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
     let params = InitParams {
@@ -305,7 +305,7 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
         three.running.manager.leader().borrow().is_none()
     })
     .await;
-    // Several election timeouts long.
+    // This lasts several election timeouts.
     sleep(Duration::from_secs(8)).await;
     assert_eq!(three.term(), term, "it did not stand");
     one.write("meanwhile").await.unwrap();
@@ -331,7 +331,7 @@ async fn a_leader_that_was_cut_off_returns_as_follower() {
     until("another leads", || two.leads() || three.leads()).await;
     until("it knows that it does not", || !one.leads()).await;
     two.write("after").await.unwrap();
-    // Its lease is over: it does not answer reads from its old state.
+    // Its lease has expired, so it does not serve reads from its old state.
     assert!(one.running.manager.barrier().await.is_err());
     assert!(!one.has("after"));
     let term = two.term();
@@ -409,7 +409,7 @@ async fn tokens_and_fingerprints_are_checked() {
     stop_all([node]).await;
 }
 
-/// Of a node that knows where its managers are, and not who.
+/// Returns the credentials of a node that knows the addresses of its managers, but not their identities.
 fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
     Credentials {
         identity: watch::channel(identity.clone()).1,
@@ -455,7 +455,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     let (_directory, _, joined) = two.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
     assert!(joined.managers.addresses.len() == 3 && joined.managers.roster.managers.len() == 3);
-    // Only followers: it has to be led on.
+    // The worker knows only followers, so it must be redirected.
     let followers = vec![two.listen.to_string(), three.listen.to_string()];
     let mut handle = open_session(&joined.identity, followers);
     assert!(matches!(next(&mut handle).await, SessionEvent::Connected { .. }));
@@ -514,7 +514,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
         }
         digest = assignments.peers_digest;
     };
-    // A manager without a session is taken for down after a while, which may have changed the peers.
+    // A manager without a session is marked as down after a while, which may have changed the peers.
     assert_eq!(complete.keeps_peers, complete.peers_digest == digest);
     let mut items = if complete.keeps_peers {
         items.kept_peers()

@@ -16,15 +16,14 @@ use crate::ca::{Identity, IdentityError, UnlockKey};
 use crate::raft::seal::{self, SealError};
 use crate::raft::store::{KEYS, LOG};
 
-/// Names the step that is under way.
+/// Name of the marker file. It contains the name of the step in progress.
 pub const MARK: &str = "unfinished";
-/// Written by the agent.
+/// Name of the assignment cache file, which the agent writes.
 const LEDGER: &str = "ledger.pb";
-/// Whatever of these is there belongs to a swarm.
+/// If any of these files exists, the node has data of a swarm.
 const PARTS: [&str; 5] = [FACTS, CERT, ROOT, RAFT, LEDGER];
 
-/// The step that was begun and not finished. An empty mark counts as that of a leave, because then nothing that is left is of
-/// use.
+/// Returns the step that was begun but not finished. An empty marker counts as a leave, because none of the remaining files is of use then.
 pub fn unfinished(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARK);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
@@ -42,13 +41,12 @@ pub fn begin(state_dir: &Path, step: Step) -> Result<(), RunError> {
     Ok(())
 }
 
-/// The step is done, or nothing of it is left.
+/// Removes the marker, after the step has completed or has been undone.
 pub fn finish(state_dir: &Path) -> Result<(), RunError> {
     remove(&state_dir.join(MARK))
 }
 
-/// Whether the manager's store has to be there. One whose join was cut short before it had a store makes it now, and asks to be
-/// a member.
+/// Whether the manager's store must already exist. If a join was interrupted before the store was created, the manager now creates it and asks to become a member.
 pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
     if unfinished(state_dir)?.is_none() {
         return Ok(true);
@@ -62,13 +60,13 @@ pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
     Ok(false)
 }
 
-/// Paths of what this node stored of a swarm.
+/// Returns the paths of the swarm files that exist.
 fn parts(state_dir: &Path) -> Vec<PathBuf> {
     let paths = PARTS.iter().map(|name| state_dir.join(name));
     paths.filter(|path| disk::exists(path)).collect()
 }
 
-/// An error if this node stored anything of a swarm though its facts are gone.
+/// Fails if a step is unfinished or any swarm file exists. Call this when `node.json` is missing.
 pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     if let Some(step) = unfinished(state_dir)? {
         return Err(RunError::Unfinished { step });
@@ -82,8 +80,7 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Makes the directories for an init, a join or a restore. What an earlier one left that a crash cut short goes; anything else is an
-/// error.
+/// Creates the directories for an init, a join or a restore. Removes the leftovers of such a step that a crash interrupted. Any other swarm files are an error.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     if stored_facts(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);
@@ -99,10 +96,10 @@ pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     make_dir(&raft_dir(state_dir))
 }
 
-/// Facts and identity of this node's swarm; `None` when it is in none. `unlock` opens what is locked. Blocking file reads.
+/// Loads this node's `node.json` and identity. Returns `None` if the node is in no swarm. `unlock` opens locked files. Blocking.
 ///
 /// # Errors
-/// A part of what it stored is missing, damaged or locked, or an init, join or leave was cut short.
+/// Fails if a swarm file is missing, damaged or locked, or if an init, join or leave was interrupted.
 pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Facts, Identity)>, RunError> {
     let Some(facts) = stored_facts(state_dir)? else {
         check_empty(state_dir)?;
@@ -135,18 +132,18 @@ pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Fa
     Ok(Some((facts, identity)))
 }
 
-/// Fails if the Raft keys stay locked. Tidies up after an interrupted change of the lock ([`super::lock::relock`]).
+/// Fails if `unlock` does not open the Raft keys. Also cleans up after an interrupted change of the unlock key ([`super::lock::relock`]).
 fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
     match seal::drop_other_locks(keys, unlock) {
         Ok(()) => {}
         Err(SealError::Locked) => return Err(RunError::Locked),
-        // The node goes on. If its manager cannot start without the keys, the manager tells the user.
+        // Continue anyway. If the manager cannot start without the keys, it reports that to the user.
         Err(error) => tracing::warn!(error = %chain(&error), "cannot check the lock of the Raft keys"),
     }
     Ok(())
 }
 
-/// Forgets the swarm: what a node that leaves does last, after its manager was stopped. Other files stay.
+/// Removes the swarm files, and keeps all others. This is the last step of a leave, after the manager has stopped.
 pub fn clear(state_dir: &Path) -> Result<(), RunError> {
     for name in [FACTS, CERT, ROOT] {
         remove(&state_dir.join(name))?;

@@ -15,13 +15,13 @@ use crate::rpc::core::framing::Framing;
 
 /// The sustained rate of one node. A report about one task costs about 400 bytes.
 const BYTES_PER_SECOND: f64 = 512.0 * 1024.0;
-/// A node that was idle may use this much time's worth of its rate at once.
+/// The burst allowance: a node that was idle may send at once what its rate allows in this time.
 const BURST: Duration = Duration::from_secs(8);
-/// A node has one session. The others are replaced sessions whose connections have not timed out yet.
+/// A node has only one live session. The rest of the limit is for replaced sessions whose connections have not timed out yet.
 const MAX_SESSIONS: usize = 8;
 const MAX_UNARY_CALLS: usize = 64;
 const MAX_TRANSFERS: usize = 1024;
-/// Each call may have its own connection. The rest is for Raft and for idle connections.
+/// Each call may have its own connection. The extra 128 are for Raft and for idle connections.
 pub const MAX_CONNECTIONS: usize = MAX_SESSIONS + MAX_UNARY_CALLS + MAX_TRANSFERS + 128;
 
 /// Each class of methods has its own limit of open calls, so that a node's logs cannot lock out its session.
@@ -49,7 +49,7 @@ pub struct Budget {
     sessions: Arc<Semaphore>,
     unary_calls: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
-    /// When the requests so far are paid for at the sustained rate (the "theoretical arrival time" of GCRA).
+    /// The time at which all requests so far would have completed at the sustained rate (the "theoretical arrival time" of GCRA).
     paid_at: Mutex<Instant>,
 }
 
@@ -73,7 +73,7 @@ impl Default for Budget {
 
 impl Budget {
     /// # Errors
-    /// The node has too many open calls. The status is one that clients retry.
+    /// Fails if the node has too many open calls, with a status that clients retry.
     pub fn open(self: Arc<Self>, class: Class) -> Result<Arc<Call>, Status> {
         let permits = match class {
             Class::Session => &self.sessions,

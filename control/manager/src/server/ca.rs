@@ -43,7 +43,7 @@ impl Desk {
         cluster.ok_or_else(unknown_swarm)
     }
 
-    /// A certificate for a node as the state has it.
+    /// Signs a certificate for the node, based on its record in `state`.
     fn sign(&self, state: &ClusterState, request: &KeyRequest, node_id: &str) -> Result<String, Status> {
         let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(node_id)) else {
             return Err(Status::unavailable("this manager does not know the node yet"));
@@ -52,7 +52,7 @@ impl Desk {
         certify(cluster, node, trust::moment(state), request, now).map_err(signing)
     }
 
-    /// The answer to a node that the state has: its certificate says what it is there.
+    /// Builds the response for a node that is already in the state. The certificate reflects the node's record there.
     fn issued(
         &self,
         key_request: &KeyRequest,
@@ -94,7 +94,7 @@ impl Ca for Desk {
         if digest != token::root_digest(&self.cluster()?.root_ca_cert) {
             return Err(invalid());
         }
-        // A rotated token must not be taken by a manager that lags behind.
+        // Catch up first, so that a lagging manager does not accept a token that has been rotated.
         self.proposer.barrier().await.map_err(proposing)?;
         let cluster = self.cluster()?;
         let key_request = KeyRequest::read(&request.csr_pem).map_err(signing)?;
@@ -124,7 +124,7 @@ impl Ca for Desk {
             state: NodeState::Unknown as i32,
             newest_level: request.newest_level,
             key: key_request.key(),
-            // What it fetched to check the token by.
+            // The node has already fetched this root certificate, to verify the token.
             trust_digest: root::digest(&cluster.root_ca_cert),
             issuer_digest: root::digest(root::signing(&cluster)),
             join_token,
@@ -143,7 +143,7 @@ impl Ca for Desk {
         let caller = request.extensions().get::<Caller>().cloned();
         let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
         let key_request = KeyRequest::read(&request.get_ref().csr_pem).map_err(signing)?;
-        // The role must not be one that the node had a while ago.
+        // Catch up first, so that the certificate does not carry an outdated role.
         self.proposer.barrier().await.map_err(proposing)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
@@ -167,7 +167,7 @@ impl Ca for Desk {
         Ok(Response::new(RenewResponse { cert_pem, root_pem }))
     }
 
-    /// The node tries its new certificate before it gives the old one up. That it got here is all it wants to know.
+    /// Lets a node test its new certificate before it discards the old one. Reaching this handler means that the certificate was accepted.
     async fn verify(&self, _request: Request<()>) -> Result<Response<()>, Status> {
         Ok(Response::new(()))
     }

@@ -20,7 +20,7 @@ fn status(error: ControlError) -> Status {
     }
 }
 
-/// The answer to a command that this version does not know: in the log it would stop every manager that does not.
+/// Returns a refusal if this version does not know the command. In the log, such a command would halt every manager that does not know it.
 fn unknown(command: &[u8]) -> Option<Applied> {
     let is_known = Command::decode(command).is_ok_and(|command| command.change.is_some());
     let refused = || Refused {
@@ -36,7 +36,7 @@ fn unknown(command: &[u8]) -> Option<Applied> {
 }
 
 impl Desk {
-    /// Commits a node's own change; a refusal of apply is an answer.
+    /// Commits a change on behalf of a node. A refusal by the state machine is a normal response, not an RPC error.
     pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeResponse>, Status> {
         let applied = match self.proposer.propose(change).await {
             Ok(applied) => applied,
@@ -110,7 +110,7 @@ impl Control for Desk {
             node_id,
             ..request.into_inner()
         };
-        // Only a node that has a part in the move may add to the log.
+        // Only the source and the target of the move may add to the log.
         let state = self.group.state().borrow().clone();
         let of = state.volume_moves.get(&report.id);
         if !of.is_some_and(|of| of.from == report.node_id || of.to == report.node_id) {
@@ -128,7 +128,7 @@ impl Control for Desk {
             node_id,
             ..request.into_inner()
         };
-        // Only the node of an open job may add to the log.
+        // Only the node that runs an open job may add to the log.
         let state = self.group.state().borrow().clone();
         let job = state.volume_jobs.get(&report.id);
         if !job.is_some_and(|job| job.is_open() && job.node_id == report.node_id) {
@@ -146,7 +146,7 @@ impl Control for Desk {
             node_id,
             ..request.into_inner()
         };
-        // Only what concerns the swarm's volumes may add to the log.
+        // Keep only entries about volumes that the swarm knows, so that nothing else reaches the log.
         let state = self.group.state().borrow().clone();
         report.markers.retain(|marker| {
             state
@@ -176,7 +176,7 @@ impl Control for Desk {
             node_id,
             ..request.into_inner()
         };
-        // Only the two nodes of a copy may add to the log.
+        // Only the two nodes of a replication may add to the log.
         let state = self.group.state().borrow().clone();
         let replication = state.volume_replications.get(&report.id);
         if !replication
@@ -193,7 +193,7 @@ impl Control for Desk {
             node_id,
             ..request.into_inner()
         };
-        // Only the node of a lease and its witnesses may add to the log.
+        // Only the lease holder and its witnesses may add to the log.
         let state = self.group.state().borrow().clone();
         let lease = state.volume_leases.get(&report.id);
         if !lease

@@ -20,8 +20,7 @@ use tonic::transport::server::Connected;
 use crate::rpc::core::joins::Joins;
 use crate::rpc::core::strangers::{Number, Source, Strangers, node_sources};
 
-/// Bytes that a connection without a certificate may send in its life: a request to join has a few thousand. So nothing that
-/// it sends, however often, can fill the memory.
+/// Max bytes that an unauthenticated connection may send in total, so that it cannot exhaust memory. A join request takes a few kilobytes.
 pub const MAX_SENT: usize = 64 << 10;
 
 pub struct Door {
@@ -33,9 +32,9 @@ pub struct Door {
 struct Inner {
     strangers: Strangers<CancellationToken>,
     joins: Joins,
-    /// What the state tells of nodes' addresses,
+    /// The nodes' addresses according to the swarm's state.
     nodes: BTreeSet<Source>,
-    /// and where each node's latest connection with a certificate came from: a router may change its address.
+    /// The source of each node's latest authenticated connection. A NAT router may make it differ from the address in the state.
     seen: BTreeMap<String, Source>,
 }
 
@@ -49,7 +48,7 @@ impl Default for Door {
 }
 
 impl Door {
-    /// A new connection, which lives as long as the token. Others may be closed for it, or it for others.
+    /// Registers a new connection, which is closed by cancelling `token`. If a limit is reached, this evicts an older connection or the new one.
     pub fn enter(self: &Arc<Self>, address: IpAddr, token: &CancellationToken) -> Guest {
         let source = Source::from(address);
         let mut inner = self.inner.lock();
@@ -66,14 +65,14 @@ impl Door {
         }))
     }
 
-    /// The connection turned out to be that node's: it is no stranger any more.
+    /// Records that the connection has authenticated as `node_id`, and frees its slot.
     pub fn recognize(&self, guest: &Guest, node_id: &str) {
         let mut inner = self.inner.lock();
         inner.seen.insert(node_id.to_string(), guest.0.source);
         inner.strangers.leave(guest.0.number);
     }
 
-    /// Takes over where the swarm's nodes are.
+    /// Updates the addresses of the swarm's nodes from the state.
     pub fn learn(&self, state: &ClusterState) {
         let nodes = node_sources(state);
         let mut inner = self.inner.lock();
@@ -82,10 +81,10 @@ impl Door {
         inner.seen.retain(|node_id, _| state.nodes.contains_key(node_id));
     }
 
-    /// A caller showed a valid join token: its connection stays until it has joined.
+    /// Counts a join with a valid token against the rate limit, and protects the caller's connection from eviction.
     ///
     /// # Errors
-    /// Too many have joined lately: the time to wait.
+    /// If too many nodes have joined recently, returns the time to wait.
     pub fn join(&self, caller: &Extensions, token: &str) -> Result<(), Duration> {
         let guest = caller.get::<Guest>();
         let mut inner = self.inner.lock();
@@ -99,7 +98,7 @@ impl Door {
     }
 }
 
-/// A connection that has shown no certificate, as the calls on it see it. Its place is free when the last clone is gone.
+/// The slot of an unauthenticated connection, as its calls see it. The slot is freed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Guest(Arc<GuestConnection>);
 
@@ -115,7 +114,7 @@ impl Drop for GuestConnection {
     }
 }
 
-/// The stream of such a connection. It fails when the other end has sent too much.
+/// The stream of an unauthenticated connection. It fails once the peer has sent more than [`MAX_SENT`] bytes.
 pub struct Limited<S> {
     stream: S,
     guest: Guest,

@@ -28,19 +28,19 @@ use crate::rpc::gate::Peer;
 
 include!(concat!(env!("OUT_DIR"), "/access.rs"));
 
-/// How long a connection goes on whose node has lost something: the answer to "I leave" is on its way.
+/// How long a connection stays open after its node has lost access, so that the response to a leave request can still arrive.
 const GRACE: Duration = Duration::from_secs(1);
-/// Between two looks at all connections.
+/// Minimum interval between two access checks of all connections.
 const LOOK: Duration = Duration::from_millis(100);
-/// The Raft membership changes without the state.
+/// Max wait for a node change before checking anyway. The Raft membership can change without a change of the state.
 const RELOOK: Duration = Duration::from_secs(1);
 
-/// No answer takes longer, whatever deadline its caller sets.
+/// Max time to produce a response, regardless of the caller's deadline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The one method without that limit. A snapshot takes as long as its size and the link need, and its sender sets the deadline.
+/// The only method exempt from [`ANSWER_TIMEOUT`]. A snapshot's duration depends on its size and the link, and its sender sets the deadline.
 const SNAPSHOT: &str = "/skep.v1.Raft/InstallSnapshot";
 
-/// Ends an answer that takes too long.
+/// Applies [`ANSWER_TIMEOUT`] to a response.
 fn in_time<E>(
     path: &str,
     answer: impl Future<Output = Result<http::Response<Body>, E>> + Send + 'static,
@@ -72,18 +72,18 @@ fn policy_of(path: &str) -> Result<Policy, Status> {
         .ok_or_else(|| Status::unimplemented("there is no such method"))
 }
 
-/// Who calls, in the extensions of every request that was let in with a certificate.
+/// The caller's identity. It is in the extensions of every request that was authorized with a certificate.
 #[derive(Clone)]
 pub(super) struct Caller(pub Arc<CertNames>);
 
-/// Who calls.
+/// Returns the subject of the caller's certificate.
 pub(super) fn caller<T>(request: &Request<T>) -> Result<Subject, Status> {
     let caller = request.extensions().get::<Caller>();
     let caller = caller.ok_or_else(nobody)?;
     Ok(caller.0.subject.clone())
 }
 
-/// Where the caller's connection comes from.
+/// Returns the source address of the caller's connection.
 pub(super) fn source<T>(request: &Request<T>) -> Option<IpAddr> {
     request.extensions().get::<Peer>()?.source
 }
@@ -98,15 +98,15 @@ struct Connection {
     token: CancellationToken,
 }
 
-/// Decides who is served.
+/// Authorizes calls and connections.
 pub struct Guard {
     group: Arc<Group>,
     cluster_id: String,
-    /// The managers as this node was told when it became one.
+    /// The list of managers that this node received when it became a manager.
     told: Roster,
     /// Open connections of nodes.
     connections: Mutex<Vec<Connection>>,
-    /// By node id. A budget outlives connections, so reconnecting does not refill it.
+    /// The budgets by node id. A budget outlives connections, so reconnecting does not refill it.
     budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
 }
 
@@ -142,7 +142,7 @@ impl Guard {
         })
     }
 
-    /// Whether the holder of a certificate is served now.
+    /// Checks that the certificate's holder currently has `access`.
     pub(super) fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
         if !self.is_of_this_swarm(names) {
             return Err(Denied::Removed);
@@ -157,7 +157,7 @@ impl Guard {
         self.view(names, |view| view.level(names))
     }
 
-    /// Remembers a connection, so that it ends when its node loses what it has. False: the node has nothing here.
+    /// Tracks a connection, so that it is closed when its node loses access. Returns false if the node has no access at all.
     pub(super) fn connected(&self, names: &Arc<CertNames>, token: &CancellationToken) -> bool {
         let Some(level) = self.level(names) else {
             return false;
@@ -180,7 +180,7 @@ impl Guard {
                 .lock()
                 .retain(|node_id, _| nodes.contains_key(node_id));
             tokio::time::sleep(LOOK).await;
-            // Changes of tasks and services take nobody's access, and a busy swarm has them all the time.
+            // Wait only for node changes. Task and service changes do not affect access, and are constant in a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
             if let Ok(Err(_)) = tokio::time::timeout(RELOOK, changed).await {
                 return;
@@ -194,7 +194,7 @@ impl Guard {
                 return false;
             }
             match self.level(&connection.names) {
-                // Also higher than before: the state has caught up with it.
+                // The level may have risen, if this manager's state has caught up with the certificate.
                 Some(level) if level >= connection.level => {
                     connection.level = level;
                     return true;
@@ -243,12 +243,12 @@ impl Guard {
         Ok(call)
     }
 
-    /// Returns who calls, or why the caller is not served.
+    /// Returns the caller's identity, or the reason why the call is denied.
     fn let_in(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
         let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
             return (access == Access::Anyone).then_some(None).ok_or_else(nobody);
         };
-        // Who has a certificate must be of the swarm still, whatever it asks.
+        // A caller with a certificate must still belong to the swarm, even for methods that are open to anyone.
         let access = match access {
             Access::Anyone => Access::Leaver,
             other => other,
@@ -260,7 +260,7 @@ impl Guard {
     }
 }
 
-/// Puts [`Guarded`] in front of all services.
+/// Returns the layer that puts [`Guarded`] in front of all services.
 pub(super) fn guarding(guard: Arc<Guard>) -> impl Layer<Routes, Service = Guarded<Routes>> + Clone {
     layer_fn(move |inner| Guarded {
         guard: guard.clone(),

@@ -10,7 +10,7 @@ use crate::ca::invitation::{Invitation, invitation, token_digest};
 use crate::ca::names::role_name;
 use crate::ca::token;
 
-/// A joining node's id. It follows from the node's key, so that a node that asks again is the same one.
+/// Derives a joining node's id from its key, so that a retry gets the same id.
 pub fn node_id(csr_pem: &str) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&token_digest(csr_pem)[..16]);
@@ -18,7 +18,7 @@ pub fn node_id(csr_pem: &str) -> String {
 }
 
 impl Desk {
-    /// What the caller may become by the token it shows. `awaited_as` is set if the token is that of an awaited node.
+    /// Returns the role that the caller's token grants. `awaited_as` is set if the token belongs to an awaited node.
     pub(super) fn invited(
         &self,
         cluster: &Cluster,
@@ -47,8 +47,7 @@ impl Desk {
         Ok(invitation)
     }
 
-    /// The id and Raft id of a node that was created for this key, but did not get the answer. The node takes no second use of its
-    /// token. An awaited node has another id than `node_id`.
+    /// Returns the id and Raft id of a node that was created for this key but never received the response. Its retry does not use up the token again. An awaited node has an id other than `node_id`.
     pub(super) fn created_before(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();

@@ -14,7 +14,7 @@ use crate::node_requests::LogError;
 use crate::rpc::wire::logs_server::Logs;
 use crate::rpc::wire::*;
 
-/// Pieces that wait for a slow reader; the node's stream waits when it is full.
+/// Number of chunks buffered for a slow reader. The node's stream waits when the buffer is full.
 const PIECES: usize = 8;
 
 #[tonic::async_trait]
@@ -54,7 +54,7 @@ impl Logs for Desk {
     }
 }
 
-/// Copies until the log ends, however it ends. The node waits while the reader is slow.
+/// Forwards chunks to `reader` until the log ends or fails. A slow reader causes backpressure on the node.
 async fn hand_on(
     mut pieces: Streaming<LogChunk>,
     reader: &mpsc::Sender<Result<Vec<u8>, LogError>>,

@@ -49,7 +49,7 @@ impl Membership for Desk {
 
     async fn leave(&self, request: Request<()>) -> Result<Response<MembershipResponse>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
-        // Who cleans a copied disk does not mean the node that it was copied from.
+        // A leave from a cloned disk must not remove the node that it was cloned from.
         if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {
             return Err(Status::already_exists(copied.to_string()));
         }

@@ -1,5 +1,4 @@
-//! Serves the managers' port. Sets the timeouts for TLS handshakes, answers, idle connections and connections without a certificate.
-//! Also limits the size of a joining node's messages. `core/strangers.rs` limits the number of connections without a certificate.
+//! Serves the managers' port. Sets the timeouts for TLS handshakes, responses, idle connections and unauthenticated connections. Also limits the size of a joining node's messages. `core/strangers.rs` limits the number of unauthenticated connections.
 //!
 //! A caller with a node certificate can use all services, within the limits of `budget.rs`. Others can use only the certificate
 //! authority, with size and time limits.
@@ -42,20 +41,20 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the host of a caller may take to acknowledge a ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection without a certificate may last. A join waits for the leader that long.
+/// Max lifetime of an unauthenticated connection. A join may wait this long for the leader.
 const STRANGER_LIFE: Duration = Duration::from_secs(30);
-/// Largest message without a certificate.
+/// Max message size on an unauthenticated connection, in bytes.
 const STRANGER_MESSAGE: usize = 32 << 10;
-/// Calls at a time on such a connection; a joining node makes one.
+/// Max concurrent calls on an unauthenticated connection. A joining node needs only one.
 const STRANGER_CALLS: u32 = 2;
 const STRANGER_HEADERS: u32 = 8 << 10;
-/// Calls that it gave up and that are not cleared away yet.
+/// Max reset HTTP/2 streams that await cleanup on an unauthenticated connection.
 const STRANGER_RESETS: usize = 4;
-/// How old the list of nodes' addresses may be.
+/// Minimum interval between refreshes of the list of node addresses.
 const LEARN: Duration = Duration::from_secs(1);
-/// Connections that wait for the servers to take them.
+/// Capacity of each queue of accepted connections that wait for a server.
 const QUEUE: usize = 16;
-/// How often [`bind`] tries a port that is in use again, and the pause before each attempt.
+/// How many times [`bind`] retries a port that is in use, and the delay before each retry.
 const BIND_RETRIES: u32 = 30;
 const BIND_PAUSE: Duration = Duration::from_millis(50);
 
@@ -84,7 +83,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
 
-/// Where connections go after their handshake.
+/// The queues that pass connections to the servers after the handshake.
 #[derive(Clone)]
 struct Servers {
     nodes: mpsc::Sender<io::Result<Stream>>,
@@ -93,21 +92,21 @@ struct Servers {
 }
 
 impl Servers {
-    /// False: the server has stopped.
+    /// Passes an authenticated connection to the right server. Returns false if that server has stopped.
     async fn take(&self, stream: Stream, is_manager: bool) -> bool {
         if !is_for_pulses(&stream) {
             return self.nodes.send(Ok(stream)).await.is_ok();
         }
-        // Nobody else may keep that thread busy.
+        // Only managers may use the heartbeat thread.
         if !is_manager {
-            tracing::debug!("closed a connection for pulses that is no manager's");
+            tracing::debug!("closed a heartbeat connection from a non-manager");
             return true;
         }
         self.pulses.send(stream).await.is_ok()
     }
 }
 
-/// Serves until the token is cancelled. Connections for pulses are only accepted here: see [`super::serve_pulses`].
+/// Serves until `stop` is cancelled. Heartbeat connections are accepted here, but served by [`super::serve_pulses`].
 pub async fn serve(
     listener: TcpListener,
     desk: Arc<Desk>,
@@ -187,7 +186,7 @@ async fn serve_strangers(
         .await
 }
 
-/// Never waits for a connection: each has a task of its own, and [`super::door::Door`] limits their number.
+/// Accepts connections. Each handshake runs in its own task, so none blocks this loop. [`super::door::Door`] limits their number.
 async fn accept(
     listener: TcpListener,
     desk: Arc<Desk>,
@@ -221,7 +220,7 @@ async fn accept(
                 Ok(Some(Err(error))) => {
                     tracing::debug!(%address, error = %chain(&error), "TLS handshake failed");
                 }
-                Ok(None) => tracing::debug!(%address, "a connection made room for another one"),
+                Ok(None) => tracing::debug!(%address, "a connection was evicted for another one"),
                 Err(_) => tracing::debug!(%address, "TLS handshake took too long"),
             }
         });
@@ -239,10 +238,10 @@ fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
     }
 }
 
-/// How long a node that was removed may ask why it is not served.
+/// How long a removed node's connection stays open, so that the node can learn why it is refused.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// The handshake, after which the certificate decides who serves the connection.
+/// Performs the TLS handshake, then passes the connection to a server according to its certificate.
 async fn greet(
     stream: TcpStream,
     acceptor: TlsAcceptor,
@@ -282,7 +281,7 @@ async fn greet(
                 if !desk.guard.is_of_this_swarm(&names) {
                     return Ok(());
                 }
-                // Whatever it calls, the answer says why. Meanwhile it takes a stranger's place.
+                // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies an unauthenticated slot meanwhile.
                 let token = token.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(FAREWELL).await;
@@ -304,7 +303,7 @@ async fn greet(
     Ok(())
 }
 
-/// Whether the client asked for the thread of the pulses.
+/// Whether the client negotiated the heartbeat protocol (ALPN).
 fn is_for_pulses(stream: &Stream) -> bool {
     stream.get_ref().get_ref().1.alpn_protocol() == Some(PULSES)
 }

@@ -1,5 +1,4 @@
-//! Receives the leader's heartbeats (`raft/pulse.rs`) on a dedicated thread, so that a busy manager still hears its leader. The port
-//! accepts these connections like all others, and then hands them to the thread.
+//! Receives the leader's heartbeats (`raft/pulse.rs`) on a dedicated thread, so that they reach even a busy manager. The listener accepts these connections like all others, and then hands them to the thread.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -17,7 +16,7 @@ use super::guard::guarding;
 use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
 use crate::rpc::wire::raft_server::RaftServer;
 
-/// Serves until no more connections can come. To be called on that thread.
+/// Serves until `accepted` is closed. Call this on the heartbeat thread.
 pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
     let incoming = ReceiverStream::new(accepted).map(take_over);
     let serving = Server::builder()
@@ -27,11 +26,11 @@ pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
         .add_service(RaftServer::from_arc(desk))
         .serve_with_incoming(incoming);
     if let Err(error) = serving.await {
-        tracing::error!(error = %chain(&error), "pulses are not served");
+        tracing::error!(error = %chain(&error), "the heartbeat server failed");
     }
 }
 
-/// Has this thread wait for the socket, instead of those that accepted it.
+/// Moves the socket from the runtime that accepted it to this thread's runtime.
 fn take_over(mut stream: Stream) -> io::Result<Stream> {
     let socket = stream.get_mut().get_mut().0;
     let same = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);

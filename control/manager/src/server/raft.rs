@@ -1,4 +1,4 @@
-//! Receives the Raft requests of other managers, and decides how large a snapshot may be. `raft/answer.rs` answers the requests.
+//! Receives the Raft requests of other managers, and limits the size of a snapshot. `raft/answer.rs` handles the requests.
 //!
 //! Each request must come from the Raft member that the caller's certificate names, and must be meant for this member.
 
@@ -16,10 +16,10 @@ use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
 
-/// Larger than any state; bounds what a peer can make this manager hold.
+/// Max snapshot size in bytes. It exceeds any real state, and bounds the memory that a peer can make this manager use.
 const MAX_SNAPSHOT: usize = 1 << 30;
 
-/// A manager may speak only for itself.
+/// Checks that the sender named in a request matches the caller's certificate.
 fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
     if caller.raft_id == raft_id {
         return Ok(());
@@ -31,8 +31,7 @@ fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 }
 
 impl Desk {
-    /// A manager that was away may still count an earlier Raft id of this node. This member has none of that member's log, so its
-    /// answer must not count in that member's place.
+    /// Checks that the request is addressed to this member. A manager that was offline may still use an earlier Raft id of this node. This member lacks that member's log, so its response must not be counted for the old id.
     fn is_meant(&self, to: u64) -> Result<(), Status> {
         let own = self.group.raft_id();
         if to == own {
@@ -93,7 +92,7 @@ impl Raft for Desk {
         let meta = SnapshotMeta::from(meta);
         let vote = Vote::from(vote);
         admit_snapshot(&self.group, vote, meta.last_log_id, &data).await?;
-        // It took a while.
+        // Check access again, because the transfer may have taken a long time.
         self.guard
             .admit(&names, Access::Member)
             .map_err(|denied| Status::permission_denied(denied.to_string()))?;

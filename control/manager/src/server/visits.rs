@@ -2,7 +2,7 @@
 //! goes through the leader. This file then accepts the node's connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles
 //! the API request.
 //!
-//! Also relays the data of a move or a copy of volumes if the source cannot reach the target (`rpc/peer.rs` encrypts that data).
+//! Also relays the data of a volume move or replication if the source cannot reach the target (`rpc/peer.rs` encrypts that data).
 
 use std::pin::Pin;
 
@@ -19,7 +19,7 @@ use crate::rpc::line::{End, PIECES, line};
 use crate::rpc::wire::reverse_tunnel_server::ReverseTunnel;
 use crate::rpc::wire::*;
 
-/// The bytes that a relay passes on at a time.
+/// Size of the relay's buffer in each direction, in bytes.
 const RELAYED: usize = 64 << 10;
 
 #[tonic::async_trait]

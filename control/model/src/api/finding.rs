@@ -28,7 +28,7 @@ pub struct Finding {
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.
     pub text: String,
-    /// A command or advice that fixes the fault. Empty if nothing can be done.
+    /// A command or advice that fixes the problem. Empty if nothing can be done.
     pub remedy: String,
     /// This node's blocked ports. Empty unless the finding is about blocked ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,11 +1,10 @@
-//! Items in their protobuf form. The leader sends most items to many nodes. It encodes such an item once, and then only copies the bytes
-//! into each message. That works because the encodings of two sets of items, one after the other, are the encoding of their union.
+//! Pre-encoded assignments. The leader sends most assignments to many nodes, so it encodes each one once and copies the bytes into each message. This works because in protobuf, concatenating two encoded sets gives the encoding of their union.
 
 use std::fmt;
 
 use prost::encoding::{WireType, decode_varint, encode_key, encode_varint};
 
-/// The encoding of a set with one item, which is an entry of a map: the map's tag, a length, the key as field 1, the item as field 2.
+/// An encoded set with a single assignment. This is one protobuf map entry: the map's tag, a length, the key as field 1, and the assignment as field 2.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedItem(pub(super) Box<[u8]>);
 
@@ -14,7 +13,7 @@ impl EncodedItem {
         &self.0
     }
 
-    /// The map's tag, and the field with the key. `None` for bytes of another form.
+    /// Returns the map's tag and the encoded key field, or `None` if the bytes are not a map entry.
     fn tag_and_key(&self) -> Option<(u32, &[u8])> {
         let mut rest = &self.0[..];
         let tag = u32::try_from(decode_varint(&mut rest).ok()? >> 3).ok()?;
@@ -29,7 +28,7 @@ impl EncodedItem {
     }
 }
 
-/// Encoded parts of the two sets in [`super::ItemChanges`].
+/// Pre-encoded entries for the two sets in [`super::ItemChanges`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedChanges {
     pub(super) put: Vec<u8>,
@@ -37,7 +36,7 @@ pub struct EncodedChanges {
 }
 
 impl EncodedChanges {
-    /// Adds the change from `old` to `new`, which must have the same key. `None` means that the item is absent.
+    /// Adds the change from `old` to `new`, which must have the same key. `None` means that the assignment is absent.
     pub fn add(&mut self, old: Option<&EncodedItem>, new: Option<&EncodedItem>) {
         match (old, new) {
             (_, Some(item)) if old != new => self.put.extend_from_slice(&item.0),
@@ -52,7 +51,7 @@ impl EncodedChanges {
     }
 }
 
-/// Leaves out the bytes, because a task's item can hold the password of a registry.
+/// Leaves out the bytes, because a task's assignment can contain a registry password.
 impl fmt::Debug for EncodedChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

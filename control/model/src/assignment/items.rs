@@ -1,5 +1,4 @@
-//! Lists all kinds of records (*items*) that managers send to a node; add new kinds here. The node stores its items on disk in the
-//! same form. This file also computes the difference between two sets of items. The fields of the items are in `model/assignment.rs`.
+//! The set of assignments that managers send to a node. Add new kinds of assignments here. The node stores the set on disk in the same form. This file also computes the difference between two sets. The individual assignments are defined in `model/assignment.rs`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ use crate::volume_move::MoveItem;
 use crate::volume_record::{VolumeItem, VolumeScanItem};
 use crate::volume_replication::{LeaseItem, ReplicationItem};
 
-/// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
+/// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a new stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct Assignments {
     #[prost(enumeration = "AssignmentsKind", tag = "1")]
@@ -32,10 +31,10 @@ pub struct Assignments {
     pub results_in: u64,
     #[prost(message, required, tag = "4")]
     pub changes: ItemChanges,
-    /// Stands for the peers in the resulting set. The node repeats the last digest when it opens a session.
+    /// A digest of the peers in the resulting set. The node sends its last digest back when it opens a session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// The changes of this COMPLETE set apply to [`Items::kept_peers`] instead of an empty set. The leader knew the node's digest.
+    /// Whether the changes of this COMPLETE message apply to [`Items::kept_peers`] instead of an empty set. The leader sets this if it recognized the node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -47,19 +46,18 @@ pub enum AssignmentsKind {
     Incremental = 1,
 }
 
-/// An item of any kind.
+/// An assignment of any kind.
 pub trait Item {
     fn put_into(self, items: &mut Items);
 }
 
-/// Defines [`Items`] from a list of kinds. Each line has the field's name, the type of its items, its tag, and an item's key.
+/// Defines [`Items`] from a list of kinds. Each line gives the field's name, the assignment type, the protobuf tag, and the key of an assignment.
 macro_rules! items {
     ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
-        /// What a node is sent: its own tasks and attachments, the secrets and configs that its tasks use, the networks that
-        /// it hosts, and what every node needs.
+        /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs that its tasks use, the networks that it hosts, and the data that every node needs.
         #[derive(Clone, PartialEq, Message)]
         pub struct Items {
-            /// Absent before the first set.
+            /// The swarm-wide settings. Absent until the node has received its first set.
             #[prost(message, optional, tag = "1")]
             pub swarm: Option<SwarmItem>,
             $(
@@ -118,7 +116,7 @@ macro_rules! items {
         }
 
         impl Extend<Items> for Items {
-            /// If two items have the same key, the last one counts.
+            /// If two assignments have the same key, the last one wins.
             fn extend<T: IntoIterator<Item = Items>>(&mut self, others: T) {
                 for other in others {
                     self.swarm = other.swarm.or(self.swarm.take());
@@ -149,7 +147,7 @@ items! {
     attachments: AttachmentItem = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
     payloads: PayloadItem = "11", |payload| payload_key(payload.kind(), &payload.id);
-    /// The swarm's gateway. Only nodes with a task of the gateway get this item, and `exposed`, `certificates` and `challenges`.
+    /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and `challenges`.
     gateways: GatewayItem = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
     exposed: ExposedItem = "13", |service| service.service_id.clone();
@@ -161,28 +159,28 @@ items! {
     named: NamedItem = "17", |service| service.service_id.clone();
     /// Moves of volumes from or to this node.
     moves: MoveItem = "30", |of| of.id.clone();
-    /// Backups, restores and the like that this node carries out now.
+    /// The backups, restores and other volume jobs that this node should run now.
     volume_jobs: VolumeJobItem = "31", |item| item.job.id.clone();
-    /// The backup repository. A node gets this one item only while it has `volume_jobs` or a volume to restore, and never stores it.
+    /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to restore, and never stores it.
     repositories: RepositoryItem = "33", |repository| repository.location.clone();
-    /// Copies of volumes from or on this node.
+    /// The volume replications in which this node is the source or the standby.
     replications: ReplicationItem = "34", |replication| replication.id.clone();
-    /// The leases that this node has, or is a witness of.
+    /// The leases that this node holds or witnesses.
     leases: LeaseItem = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.
     volumes: VolumeItem = "36", |volume| volume.expected.name.clone();
-    /// At most one.
+    /// The pending request for a volume scan (at most one).
     volume_scans: VolumeScanItem = "37", |scan| scan.index.to_string();
 }
 
 /// The changes that turn one set into another.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ItemChanges {
-    /// Tag 1.
+    /// The new and changed assignments (protobuf tag 1).
     pub put: Items,
-    /// Tag 2. Only the keys matter; the items are empty.
+    /// The removed assignments (protobuf tag 2). Only the keys matter, and the values are empty.
     pub removed: Items,
-    /// More items for both sets. Only the sender has them here: the receiver finds them in `put` and `removed`.
+    /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes them into `put` and `removed`.
     pub encoded: EncodedChanges,
 }
 
@@ -193,7 +191,7 @@ impl ItemChanges {
             .all(|(_, items, more)| items.is_none() && more.is_empty())
     }
 
-    /// An empty set is `None`, because prost builds a default item of every kind to encode a set.
+    /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`, because encoding a set makes prost build a default value of every kind.
     fn fields(&self) -> [(u32, Option<&Items>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),
@@ -243,7 +241,7 @@ impl Message for ItemChanges {
 }
 
 impl EncodedItem {
-    /// For all kinds of items but [`SwarmItem`], which is in no map.
+    /// Encodes an assignment. Must not be used for [`SwarmItem`], which is not stored in a map.
     pub fn of(item: impl Item) -> EncodedItem {
         EncodedItem(Items::of(item).encode_to_vec().into())
     }
@@ -256,14 +254,14 @@ impl Item for SwarmItem {
 }
 
 impl Items {
-    /// A set of one item.
+    /// Creates a set with a single assignment.
     pub fn of(item: impl Item) -> Items {
         let mut items = Items::default();
         items.put(item);
         items
     }
 
-    /// Only the peers of this set, without their WireGuard keys.
+    /// Returns a set with only the peers, without their WireGuard keys.
     pub fn kept_peers(&self) -> Items {
         let mut peers = self.peers.clone();
         peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
@@ -273,7 +271,7 @@ impl Items {
         }
     }
 
-    /// Adds an item, or replaces the one with its key.
+    /// Inserts an assignment, replacing any with the same key.
     pub fn put(&mut self, item: impl Item) {
         item.put_into(self);
     }

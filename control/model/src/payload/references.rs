@@ -1,7 +1,6 @@
 //! A service's references to secrets and configs. A reference sets the target, UID, GID and mode of the file in the container.
 //!
-//! In JSON, `Secrets` and `Configs` differ in the names of their members (moby api/types/swarm/secret.go SecretReference, config.go
-//! ConfigReference).
+//! In JSON, `Secrets` and `Configs` have different field names (moby api/types/swarm/secret.go SecretReference, config.go ConfigReference).
 
 use prost::Message;
 use serde::de::IgnoredAny;
@@ -24,7 +23,7 @@ pub struct PayloadReference {
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FileTarget {
-    /// A path, or a file name. A secret's file is then in /run/secrets, and a config's file in the root directory.
+    /// A path or a file name. A plain file name is relative to /run/secrets for a secret, and to the root directory for a config.
     #[prost(string, tag = "1")]
     pub name: String,
     /// `uid` and `gid` are numbers, but the API has them as strings.
@@ -34,7 +33,7 @@ pub struct FileTarget {
     #[prost(string, tag = "3")]
     #[serde(rename = "GID")]
     pub gid: String,
-    /// Go's os.FileMode: the lowest nine bits are the permissions.
+    /// The mode as Go's `os.FileMode`. The lowest nine bits are the permissions.
     #[prost(uint32, tag = "4")]
     pub mode: u32,
 }
@@ -44,7 +43,7 @@ pub struct FileTarget {
 struct Named {
     #[serde(rename = "File", skip_serializing_if = "Option::is_none")]
     file: Option<FileTarget>,
-    /// Set if the config is for the container's runtime, not for its programs.
+    /// Present if the config is meant for the container runtime, not for the programs in the container.
     #[serde(rename = "Runtime", skip_serializing)]
     runtime: Option<IgnoredAny>,
     #[serde(rename = "SecretID", skip_serializing_if = "is_empty")]
@@ -57,7 +56,7 @@ struct Named {
     config_name: String,
 }
 
-/// For `#[serde(with = "secrets")]`.
+/// Serializes references to secrets. Use it with `#[serde(with = "secrets")]`.
 pub mod secrets {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -85,7 +84,7 @@ pub mod secrets {
     }
 }
 
-/// For `#[serde(with = "configs")]`.
+/// Serializes references to configs. Use it with `#[serde(with = "configs")]`.
 pub mod configs {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -101,7 +100,7 @@ pub mod configs {
         }))
     }
 
-    /// The texts of errors are those of moby daemon/cluster/convert/container.go `configReferencesToGRPC`.
+    /// The error messages match moby daemon/cluster/convert/container.go `configReferencesToGRPC`.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<PayloadReference>, D::Error> {

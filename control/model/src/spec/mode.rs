@@ -1,7 +1,7 @@
 //! The mode of a service: replicated, global or job. This file also sets the default task counts, and reports the error "must specify
 //! only one service mode".
 //!
-//! In JSON, `Mode` is an object with a single member, named after the mode (moby api/types/swarm/service.go ServiceMode).
+//! In JSON, `Mode` is an object with a single field, named after the mode (moby api/types/swarm/service.go ServiceMode).
 
 use prost::{Message, Oneof};
 use serde::de::Error as _;
@@ -30,18 +30,18 @@ pub struct ReplicatedMode {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 pub struct GlobalMode {}
 
-/// Tasks that run to their end, one in each slot from 0 to `total_completions` - 1.
+/// A job that runs one task to completion in each slot from 0 to `total_completions` - 1.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ReplicatedJob {
-    /// Tasks at a time.
+    /// The max number of tasks that run at the same time.
     #[prost(uint64, tag = "1")]
     pub max_concurrent: u64,
     #[prost(uint64, tag = "2")]
     pub total_completions: u64,
 }
 
-/// One task that runs to its end on every fitting node.
+/// A job that runs one task to completion on every eligible node.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 pub struct GlobalJob {}
 
@@ -57,9 +57,9 @@ struct Given {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct GivenJob {
-    /// 1 if absent.
+    /// Defaults to 1.
     max_concurrent: Option<u64>,
-    /// As many as `max_concurrent` if absent.
+    /// Defaults to `max_concurrent`.
     total_completions: Option<u64>,
 }
 

@@ -6,21 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::is_empty;
 
-/// Either an amount (`SSD=3`) or one named thing (`GPU=UUID-1`). Two GPUs with names are two resources. swarmkit
-/// api/types.proto GenericResource.
+/// Either an amount (`SSD=3`) or one named item (`GPU=UUID-1`). Two named GPUs are two resources. Mirrors `GenericResource` in swarmkit api/types.proto.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
-#[serde(try_from = "Given", into = "Given")]
+#[serde(try_from = "GenericResourceJson", into = "GenericResourceJson")]
 pub struct GenericResource {
     #[prost(string, tag = "1")]
     pub kind: String,
     #[prost(string, optional, tag = "2")]
     pub name: Option<String>,
-    /// 0 if the resource has a name.
+    /// The amount, or 0 if the resource has a name.
     #[prost(int64, tag = "3")]
     pub amount: i64,
 }
 
-/// moby api/types/swarm/task.go GenericResource.
+/// Mirrors `GenericResource` in moby api/types/swarm/task.go.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Given {
@@ -62,7 +61,7 @@ impl From<GenericResource> for Given {
 impl TryFrom<Given> for GenericResource {
     type Error = &'static str;
 
-    /// If both are given, the amount counts, as in moby daemon/cluster/convert/service.go.
+    /// If both an amount and a name are present, the amount wins, as in moby daemon/cluster/convert/service.go.
     fn try_from(given: Given) -> Result<GenericResource, &'static str> {
         match (given.discrete_resource_spec, given.named_resource_spec) {
             (Some(discrete), _) => Ok(GenericResource {

@@ -1,7 +1,6 @@
-//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free address. A freed address
-//! "rests" for a while: it is reused only if no other address is left. `core/resting.rs` defines how long an address rests.
+//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free address. A freed address is quarantined for a while: it is reused only if no other address is left. `core/resting.rs` defines how long the quarantine lasts.
 //!
-//! Each command has its own address book, which reads a network's addresses from the state when the command first needs them.
+//! Each command has its own allocator, which reads a network's addresses from the state when the command first needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,7 +11,7 @@ use skep_model::*;
 use super::{Family, is_host, number, numbered, subnets_of};
 use crate::state::*;
 
-/// Why a requested address cannot be given out.
+/// Why a requested address cannot be allocated.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unavailable {
     /// The address is outside of the network's subnets, or is the network or broadcast address of a subnet.
@@ -33,9 +32,9 @@ pub struct Usage {
 #[derive(Default)]
 struct Places {
     used: BTreeSet<IpAddr>,
-    /// Recently freed addresses. Until the given time, each is reused only as a last resort.
+    /// Recently freed addresses, each with the end of its quarantine. Until then, it is reused only as a last resort.
     rested: BTreeMap<IpAddr, Timestamp>,
-    /// The addresses in `rested` that are still free, sorted by the time when their waiting period ends.
+    /// The quarantined addresses that are still free, sorted by the end of their quarantine.
     queue: BTreeSet<(Timestamp, IpAddr)>,
 }
 
@@ -115,12 +114,11 @@ impl Places {
 
 /// Tracks the addresses in use while one command is applied.
 pub struct AddressBook {
-    /// The state at the time when the book was opened.
+    /// The state when the allocator was created.
     state: ClusterState,
     now: Timestamp,
     places: BTreeMap<String, Places>,
-    /// For each subnet, the address at which the next search begins. All addresses below it are in use or were recently freed. That
-    /// stays true, because nothing is freed while the book exists.
+    /// For each subnet, the address at which the next search begins. All addresses below it are in use or quarantined. That stays true, because nothing is freed while the allocator exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
@@ -139,7 +137,7 @@ impl AddressBook {
         places.or_insert_with(|| Places::read(&self.state, self.now, network_id))
     }
 
-    /// Takes one address for each address family of the network. Takes nothing if any family has no free address.
+    /// Allocates one address for each address family of the network. Allocates nothing if any family has no free address.
     pub fn take(&mut self, network: &Network) -> Option<Vec<Address>> {
         let mut taken = Vec::new();
         for family in Family::ALL {
@@ -157,8 +155,7 @@ impl AddressBook {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Tries the subnets in round-robin order. Within a subnet, takes the lowest address that is neither in use nor recently freed. If
-    /// only recently freed addresses are left, takes the address that has been free longest.
+    /// Allocates one address. Tries the subnets in round-robin order, and takes the lowest address in a subnet that is neither in use nor quarantined. If only quarantined addresses are left, takes the one that has been free longest.
     pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
@@ -227,7 +224,7 @@ impl AddressBook {
         network.ipam.iter().filter_map(of).collect()
     }
 
-    /// Takes the address that a user asked for.
+    /// Allocates the address that a user requested.
     pub fn take_wished(&mut self, network: &Network, address: IpAddr) -> Result<Address, Unavailable> {
         let (_, subnet) = subnets_of(network, Family::of(address))
             .find(|(_, s)| is_host(s, address))

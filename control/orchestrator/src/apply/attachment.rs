@@ -111,7 +111,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
     Ok(Applied::default())
 }
 
-/// Removes the attachment and frees its addresses. `rested` says how long their reuse is delayed.
+/// Removes the attachment and frees its addresses. `quarantine` says how long their reuse is delayed.
 pub fn free(state: &mut ClusterState, attachment: &Attachment, rested: &Rested) {
     state.attachments.remove(&attachment.id);
     for address in &attachment.network.addresses {

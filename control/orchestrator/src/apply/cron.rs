@@ -91,7 +91,7 @@ fn leave_out(cron: &mut CronStatus, c: &RunService) {
     }
 }
 
-/// Shortens the history to `kept` entries by dropping the oldest runs. Never drops a run that is still running.
+/// Shortens the history to `limit` entries by dropping the oldest runs. Never drops a run that is still running.
 fn trim(cron: &mut CronStatus, kept: u32) {
     let kept = usize::try_from(kept).unwrap_or(usize::MAX);
     let mut surplus = cron.runs.len().saturating_sub(kept);

@@ -9,8 +9,7 @@ const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
 pub type Answer = Result<Applied, Refused>;
 
-/// The Raft index and the time of the command that is being applied. Commands that share a log entry have the same index, so an index
-/// is no unique name for a command.
+/// The Raft index and the time of the command being applied. Commands in the same log entry share an index, so the index does not identify a command.
 #[derive(Clone, Copy)]
 pub struct At {
     pub index: u64,
@@ -32,8 +31,7 @@ impl At {
     }
 }
 
-/// Refuses an update if a user has changed the object since the client read `version`. `asked` is the version of the last change by a
-/// user. Later writes by the swarm itself, such as a node's state or an update's progress, cause no conflict.
+/// Refuses an update if a user has changed the object since the client read `version`. `user_version` is the version of the last change by a user. Later writes by the swarm itself, such as a node's state or an update's progress, cause no conflict.
 pub fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
     if (asked..=meta.version).contains(&version) {
         Ok(())

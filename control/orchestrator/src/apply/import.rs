@@ -1,5 +1,4 @@
-//! Creates a service that moves in from a running Docker swarm, with the history of its tasks. `migrate/src/core/import.rs` makes the
-//! command.
+//! Creates a service that is migrated from a running Docker swarm, with its task history. `migrate/src/core/import.rs` builds the command.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Raises the swarm's level (`skep upgrade finish`) if every node supports the new level. Also records when all nodes first supported
-//! the next level. `core/level.rs` explains levels and when they rise automatically.
+//! Raises the swarm's feature level (`skep upgrade finish`) if every node supports the new level. Also records when all nodes first supported the next level. `core/level.rs` explains feature levels and when they rise automatically.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Stores moves of volumes, their phases and the reports of their nodes. `core/plan/moves.rs` makes
-//! the decisions. This file checks again that no writer is left before the last pass, and that the copy is complete before it counts.
+//! Stores volume moves, their phases and the nodes' reports. `core/plan/moves.rs` makes the decisions. This module checks again that no writer is left before the final pass, and that the transfer is complete before the move is committed.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ const HISTORY: usize = 32;
 pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
     let mut moves = state.volume_moves.clone();
     for requested in &c.moves {
-        // A copy outlives its source.
+        // A failover uses the standby's data, so the source node need not exist any more.
         let source = Some(&requested.from).filter(|_| requested.recovery_point.is_none());
         if let Some(id) = source
             .into_iter()
@@ -117,7 +116,7 @@ pub fn cancel(state: &mut ClusterState, at: At, c: &CancelMove) -> Answer {
     Ok(Applied::default())
 }
 
-/// Ends all undecided moves. A manager that goes on from old data cannot know how far they have come.
+/// Fails all undecided moves. A manager that was restored from old data cannot know their progress.
 pub fn abandon(state: &mut ClusterState, at: At) {
     let ids: Vec<String> = state.volume_moves.keys().cloned().collect();
     for id in ids {
@@ -134,7 +133,7 @@ fn fail(state: &mut ClusterState, at: At, id: &str, error: &str) {
         return;
     };
     let of = Arc::make_mut(of);
-    // The source has changed nothing. Neither has the target of a move that never began.
+    // The source has nothing to clean up. The same holds for the target if the move never started.
     of.source.is_done = true;
     of.target.is_done = of.phase() == MovePhase::Waiting;
     of.source.error.clear();
@@ -144,7 +143,7 @@ fn fail(state: &mut ClusterState, at: At, id: &str, error: &str) {
     at.touch(&mut of.meta);
 }
 
-/// Stores a node's report. Reports may be repeated or late, so `is_complete` and `is_done` are never taken back.
+/// Stores a node's report. Reports may be duplicated or late, so `is_complete` and `is_done` are never reset.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportMove) -> Answer {
     let of = state.volume_moves.get_mut(&c.id);
     let Some(of) = of.filter(|of| of.involves(&c.node_id) && of.phase() != MovePhase::Waiting) else {
@@ -175,7 +174,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportMove) -> Answer {
     Ok(Applied::default())
 }
 
-/// Applies the planner's step, unless its premise no longer holds.
+/// Applies the planner's step, unless its precondition no longer holds.
 pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
     let Some(known) = state.volume_moves.get(&step.id).cloned() else {
         return;
@@ -198,7 +197,7 @@ pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
     state.volume_moves.insert(step.id.clone(), Arc::new(of));
 }
 
-/// From now on, the volumes are on the target.
+/// Commits the move: records that the volumes are now on the target node.
 fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
     state
         .volume_replications

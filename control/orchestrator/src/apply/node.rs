@@ -2,7 +2,7 @@
 //! errors "attempting to demote the last manager" and "is not down and can't be removed". `control/src/leader/liveness.rs` decides
 //! when a node is down.
 //!
-//! Node indexes and Raft ids come from counters that only rise.
+//! Node indexes and Raft ids come from monotonic counters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::state::{By, ClusterState, REST, Rested};
 use crate::volume::replication::failover;
 use crate::{awaited, level};
 
-/// Refuses a node that could exchange no packets with the others.
+/// Refuses a node whose data path uses an IP family that no other node uses, because it could not reach them.
 fn same_family(state: &ClusterState, node: &Node) -> Result<(), Refused> {
     let data_path = |node: &Node| ip_of(&node.data_path_address).or_else(|| ip_of(&node.address));
     let Some(address) = data_path(node) else {

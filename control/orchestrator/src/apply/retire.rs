@@ -31,8 +31,7 @@ pub fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. A node that is down may keep running
-/// the container until the node reaches a manager again. So the addresses of a task on that node are held back for a long time.
+/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node may keep running the container until it reaches a manager again, so the task's addresses get a long quarantine.
 pub fn delete(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;

@@ -196,7 +196,7 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
     Ok(Applied::default())
 }
 
-/// The gateway's spec has its settings, middlewares and allow list. A gateway that came back without them would expose routes.
+/// Saves the spec of a removed gateway. The spec holds its settings, middlewares and allow list. A gateway that is enabled again without them would expose routes.
 fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).saved_gateway = spec.cloned().map(Box::new);

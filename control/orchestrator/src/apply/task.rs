@@ -29,17 +29,17 @@ struct Round {
     /// The state before the first step that needed these tables. All tables are built from this state.
     before: ClusterState,
     book: AddressBook,
-    /// By service id. A service is added when a step needs it.
+    /// Keyed by service id. Filled lazily, when a step needs the service.
     services: BTreeMap<String, Slots>,
 }
 
-/// What is known about the slots of one service.
+/// The occupancy and data locations of one service's slots.
 struct Slots {
     /// The number of wanted tasks, keyed by (slot, node id). The node id is set only for tasks without a slot.
     live: BTreeMap<(u64, String), usize>,
     /// The id of the node that holds a slot's local volumes.
     data: BTreeMap<u64, String>,
-    /// The service's name and labels in the first new task. Later tasks share their memory.
+    /// The service's name and labels from the first new task. Later tasks share this allocation.
     annotations: Option<Shared<Annotations>>,
 }
 

@@ -28,7 +28,7 @@ pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository)
     }
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {
-            // New keys may fix what has failed, so the next backups need not wait.
+            // New credentials may fix the failure, so retry backups without delay.
             record.backup_failed_at = 0;
             if old.is_none() {
                 forget_backups(record);
@@ -141,12 +141,12 @@ pub fn cancel(state: &mut ClusterState, at: At, c: &CancelVolumeJob) -> Answer {
     Ok(Applied::default())
 }
 
-/// Ends all open jobs. A manager that goes on from old data must not repeat a restore that is long over.
+/// Fails all open jobs. A manager that was restored from old data must not repeat a volume restore that finished long ago.
 pub fn abandon(state: &mut ClusterState, at: At) {
     fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
 }
 
-/// Fails the jobs that have not come further than `phase`.
+/// Fails the jobs that are in `phase` or an earlier phase.
 fn fail_all(state: &mut ClusterState, at: At, phase: VolumeJobPhase, reason: &str) {
     let jobs = state.volume_jobs.values().filter(|job| job.phase() <= phase);
     for id in jobs.map(|job| job.id.clone()).collect::<Vec<_>>() {
@@ -162,7 +162,7 @@ fn fail(state: &mut ClusterState, at: At, id: &str, reason: &str) {
     advance(state, at, id, VolumeJobPhase::Failed, status);
 }
 
-/// Reports may be repeated or late. A report of an earlier phase changes nothing.
+/// Stores a node's report on a job. Reports may be duplicated or late, so a report of an earlier phase is ignored.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumeJob) -> Answer {
     let is_valid = |job: &Arc<VolumeJob>| {
         let may_swap = job.kind() == VolumeJobKind::Restore;
@@ -205,7 +205,7 @@ fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, st
 }
 
 fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
-    // The job has saved data that is no longer the volume's.
+    // The job has backed up data that no longer belongs to the volume.
     if record.since > job.created_at || record.state() == VolumeState::External {
         return;
     }

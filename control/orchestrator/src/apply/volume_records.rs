@@ -1,7 +1,6 @@
-//! Stores the records of volumes. `core/volume_records.rs` has the rules.
+//! Stores volume records. `core/volume_records.rs` has the rules.
 //!
-//! `tasks.rs` binds tasks to volumes, `reports.rs` stores what nodes find, and `choice.rs` what people choose. All of them change
-//! a record through `generation.rs`.
+//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `choice.rs` applies operator commands. All of them change records through `generation.rs`.
 
 pub mod choice;
 pub mod generation;

@@ -1,5 +1,4 @@
-//! Stores the copies of volumes, the leases, and the reports of their nodes. `core/volume_replication.rs` has the rules. This file checks
-//! again that no lease gets a new epoch during its fail-over, and that no copy takes over by itself before the lease is revoked.
+//! Stores volume replications, leases, and the nodes' reports. `core/volume_replication.rs` has the rules. This module checks again that no lease gets a new epoch during its failover, and that no automatic failover starts before the lease is revoked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,10 +12,10 @@ use crate::state::ClusterState;
 use crate::volume::local;
 use crate::volume::replication::{failover, policy};
 
-/// A day of recovery points, one each minute, and some more.
+/// Enough for one recovery point per minute for a day, plus a margin.
 const MAX_RECOVERY_POINTS: usize = 1500;
 
-/// An interval of 0 lets all copies expire that no label asks for.
+/// Sets the swarm's replication interval. An interval of 0 expires all replications that no label requests.
 pub fn set_interval(state: &mut ClusterState, at: At, c: &SetReplicationInterval) -> Answer {
     state.replication_interval = c.every;
     if c.every == 0 {
@@ -97,7 +96,7 @@ fn put(state: &mut ClusterState, at: At, requested: &VolumeReplication) {
         created_at: at.now,
         ..VolumeReplication::default()
     };
-    // A move may have removed the copy after the leader had looked.
+    // A move may have removed the replication after the leader made its plan.
     let has_left = |name: &String| {
         local::record(state, &requested.from, name).is_none()
             && local::named(state, name).any(|record| record.left.contains(&requested.from))
@@ -149,10 +148,10 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportReplication) -> Answer
     if replication.from == c.node_id {
         replication.source = c.status.clone();
     } else if replication.to == c.node_id && c.status.port.is_none() {
-        // The standby node has not looked at its copy yet.
+        // The standby node has not checked its data yet.
         replication.standby.error.clone_from(&c.status.error);
     } else if replication.to == c.node_id {
-        // A copy from the future would never count as old, and would displace all other copies.
+        // A standby with a future timestamp would never count as stale, and would displace all other standbys.
         let newest = c.status.at.clamp(0, at.now.max(0));
         if replication.is_complete() && newest > replication.standby.at {
             replication.real_interval = newest - replication.standby.at;
@@ -180,7 +179,7 @@ fn note_recovery_points(replication: &mut VolumeReplication) {
     replication.recovery_points.dedup();
     replication.recovery_points.retain(|_| is_complete);
     if replication.recovery_points.len() > MAX_RECOVERY_POINTS {
-        // The recovery point with the closest neighbours is missed least.
+        // Drop the recovery point with the closest neighbours, which leaves the smallest gap.
         let gaps = replication
             .recovery_points
             .windows(3)
@@ -192,10 +191,10 @@ fn note_recovery_points(replication: &mut VolumeReplication) {
     }
 }
 
-/// A report for another epoch changes nothing.
+/// Stores a report from the lease's node or from a witness. A report for another epoch is ignored.
 pub fn report_lease(state: &mut ClusterState, at: At, c: &ReportLease) -> Answer {
     if c.is_expiring {
-        // Without the lease, no copy takes over, and the node thaws its tasks. The leader then offers a new lease.
+        // Without the lease, no standby takes over, and the node thaws its tasks. The leader then offers a new lease.
         let may_end = |lease: &Arc<VolumeLease>| {
             let is_free =
                 !lease.is_lost && failover::under_way(state, &lease.node_id, &lease.terms.volumes).is_none();
@@ -221,7 +220,7 @@ pub fn report_lease(state: &mut ClusterState, at: At, c: &ReportLease) -> Answer
     Ok(Applied::default())
 }
 
-/// Ends all leases that are not lost. A manager that goes on from old data may have old epochs and votes. The leader then makes new leases.
+/// Removes all leases that are not lost. A manager that was restored from old data may have stale epochs and votes. The leader then creates new leases.
 pub fn abandon(state: &mut ClusterState) {
     state.volume_leases.retain(|_, lease| lease.is_lost);
 }

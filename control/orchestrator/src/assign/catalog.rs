@@ -1,7 +1,6 @@
-//! Keeps the items of all nodes, and builds anew only those whose objects have changed. Each item is encoded once for all its nodes.
-//! So a change costs the leader time for the changed objects and for the nodes that are told of them.
+//! Caches the assignments of all nodes, and rebuilds only those whose objects have changed. Each assignment is encoded once for all its nodes. So the cost of a change depends only on the changed objects and on the nodes that receive them.
 //!
-//! `stale.rs` says which objects an item depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
+//! `stale.rs` says which objects an assignment depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,29 +18,29 @@ use crate::{assign, gateway, payload};
 #[derive(Default)]
 pub struct Catalog {
     state: ClusterState,
-    /// Rises with every update. A view is current if nothing of its node has changed in a later edition.
+    /// Incremented by every update. A view is current if no later revision has changed anything for its node.
     edition: u64,
-    /// The last edition that changed something for all nodes.
+    /// The last revision that changed something for all nodes.
     changed_in: u64,
     released: BTreeSet<String>,
     /// The Raft index of each withdrawal, by task id.
     withdrawn: BTreeMap<String, u64>,
     swarm: SwarmItem,
     peers: Peers,
-    /// The peers in the first state. The previous leader has probably told these to the nodes.
+    /// The peers in the first state that the catalog saw. The previous leader has probably sent these to the nodes.
     first_peers: Option<Peers>,
     published: Records<EncodedItem>,
     common: Arc<Items>,
-    /// Is empty while no node runs the gateway.
+    /// Empty while no node runs the gateway.
     gateway: Arc<Items>,
     networks: Records<NetworkPart>,
     hosts: SharedMap<String, Host>,
 }
 
-/// What the catalog knows about one node.
+/// The catalog's state for one node.
 #[derive(Clone, Default)]
 struct Host {
-    /// The last edition that changed something for this node.
+    /// The last revision that changed something for this node.
     changed_in: u64,
     part: NodePart,
     /// The number of the node's live tasks and attachments on each network, by the network's id.
@@ -53,15 +52,15 @@ struct Host {
 #[derive(Default)]
 struct Touched {
     everybody: bool,
-    /// The nodes that host these networks must be told.
+    /// The nodes that host these networks need an update.
     networks: BTreeSet<String>,
     /// These nodes may have other networks, secrets, configs or attachments now.
     hosts: BTreeSet<String>,
-    /// The published items of these services are stale.
+    /// The published-port assignments of these services are stale.
     services: BTreeSet<String>,
 }
 
-/// Stores or removes an item. Returns whether anything has changed.
+/// Stores or removes an entry. Returns whether anything has changed.
 fn set<T: PartialEq>(items: &mut Records<T>, id: &str, item: Option<T>) -> bool {
     if items.get(id).map(Arc::as_ref) == item.as_ref() {
         return false;
@@ -73,7 +72,7 @@ fn set<T: PartialEq>(items: &mut Records<T>, id: &str, item: Option<T>) -> bool 
     true
 }
 
-/// Returns whether anything has changed.
+/// Replaces the shared assignments if they differ. Returns whether they did.
 fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
     let differs = **shared != items;
     if differs {
@@ -97,7 +96,7 @@ fn peer(node: &Node) -> Peer {
 }
 
 impl Catalog {
-    /// Brings all items up to this state.
+    /// Brings all assignments up to date with this state.
     pub fn follow(&mut self, state: &ClusterState) {
         let old = std::mem::replace(&mut self.state, state.clone());
         self.update(&old, state, &Stale::between(&old, state));
@@ -135,14 +134,14 @@ impl Catalog {
         &self.withdrawn
     }
 
-    /// Whether the node's items are still those in `view`. May return false although they are.
+    /// Whether the node's assignments are still those in `view`. May return false even if they are.
     pub fn is_current(&self, node_id: &str, view: &View) -> bool {
         let host = self.hosts.get(node_id);
         host.is_some_and(|host| view.edition >= self.changed_in.max(host.changed_in))
             && view.volumes == self.volumes(node_id)
     }
 
-    /// The node's items, which are those of [`assign::assign`].
+    /// The node's assignments, equal to the result of [`assign::assign`].
     pub fn view(&self, node_id: &str) -> View {
         let known = self.state.nodes.get(node_id).zip(self.hosts.get(node_id));
         let Some((node, host)) = known.filter(|_| self.state.cluster.is_some()) else {
@@ -165,7 +164,7 @@ impl Catalog {
         }
     }
 
-    /// The view of [`Items::kept_peers`] for a node that names this digest. `None` if the catalog does not know these peers.
+    /// The view of [`Items::kept_peers`] for a node that sends this digest. `None` if the catalog does not know these peers.
     pub fn kept_peers(&self, digest: &[u8]) -> Option<View> {
         let mut known = [&self.peers].into_iter().chain(&self.first_peers);
         Some(View {
@@ -334,7 +333,7 @@ impl Catalog {
         for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
             let item = items.iter().rfind(|item| item.network_id == *network_id);
             let item = item.cloned().map(EncodedItem::of);
-            // A write would copy the network's part, and each of its nodes would then compare that part.
+            // Avoid a needless write: it would clone the network's assignments, and each of its nodes would then have to compare them.
             let known = self
                 .networks
                 .get(network_id)
@@ -348,8 +347,7 @@ impl Catalog {
         }
     }
 
-    /// Adds a task to the networks of its node (`step` is 1), or removes it (-1). A task that needs more than networks leaves that
-    /// work to [`Catalog::update_host`].
+    /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs more than networks, [`Catalog::update_host`] does the work instead.
     fn count_task(&mut self, task: &Task, step: isize, touched: &mut Touched) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
@@ -373,7 +371,7 @@ impl Catalog {
         }
     }
 
-    /// Updates what follows from all tasks and attachments of a node together. Adds the networks whose partners change to `networks`.
+    /// Recomputes the state that depends on all tasks and attachments of a node. Adds the networks whose WireGuard partners change to `networks`.
     fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::template::{TemplateValues, expand};
 /// The max length of a DNS name (RFC 1035, section 2.3.4).
 const MAX_NAME_LEN: usize = 253;
 
-/// The first name is the one that reverse lookups return.
+/// Returns the task's DNS names. Reverse lookups return the first name.
 pub fn of_task(state: &ClusterState, task: &Task) -> Vec<String> {
     let container = task.status.container.as_ref();
     let short_id = container.and_then(|container| container.container_id.get(..12));

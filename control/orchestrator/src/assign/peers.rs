@@ -1,5 +1,4 @@
-//! The items that tell every node about every other node. Their bytes grow with the square of the nodes, so a new leader does not send
-//! them again to a node that names their digest.
+//! The assignments that describe every node to every other node. Their total size is quadratic in the number of nodes, so a new leader does not resend them to a node that presents their digest.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use skep_model::*;
 
 use crate::state::Records;
 
-/// The two forms of a node's item.
+/// A node's peer assignment, encoded with and without its WireGuard keys.
 #[derive(PartialEq)]
 pub struct Peer {
     pub(super) with_keys: EncodedItem,
@@ -23,16 +22,16 @@ impl Peer {
     }
 }
 
-/// Reads like a map by node id. A clone takes constant time.
+/// All peers, keyed by node id. Cloning takes constant time.
 #[derive(Clone, Default)]
 pub struct Peers {
     items: Records<Peer>,
-    /// The sum of the items' hashes, which does not depend on the order of the changes.
+    /// The sum of the peers' hashes. It does not depend on the order of the changes.
     sum: u128,
 }
 
 impl Peers {
-    /// Stores or removes an item. Returns whether anything has changed.
+    /// Stores or removes a peer. Returns whether anything has changed.
     pub(super) fn set(&mut self, id: &str, peer: Option<Peer>) -> bool {
         let old = self.items.get(id).map(Arc::as_ref);
         if old == peer.as_ref() {
@@ -47,7 +46,7 @@ impl Peers {
         true
     }
 
-    /// See [`Assignments::peers_digest`]. WireGuard keys do not count, because each node is told other keys.
+    /// See [`Assignments::peers_digest`]. The digest excludes WireGuard keys, because each node receives different keys.
     pub(super) fn digest(&self) -> [u8; 16] {
         self.sum.to_le_bytes()
     }

@@ -1,11 +1,11 @@
-//! Says which objects each item depends on, so that `catalog.rs` builds only the items that a change can affect.
+//! Defines which objects each assignment depends on, so that `catalog.rs` rebuilds only the assignments that a change can affect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::state::*;
 
-/// The ids of the objects whose items must be built anew.
+/// The ids of the objects whose assignments must be rebuilt.
 #[derive(Default)]
 pub struct Stale<'a> {
     pub swarm: bool,
@@ -65,7 +65,7 @@ impl<'a> Stale<'a> {
             .chain(payloads.map(|id| (By::Payload, id)))
             .chain(moves.map(|of| (By::Node, &of.from)));
         for (by, id) in keys {
-            // The item of an ended task depends only on the task and on its node.
+            // The assignment of an ended task depends only on the task and on its node.
             let tasks = new
                 .tasks
                 .by(by, id)

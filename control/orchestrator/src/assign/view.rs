@@ -1,5 +1,4 @@
-//! What one node is told at one moment. A view shares nearly all its items with the catalog and with the views of other nodes, and two
-//! views are compared without reading the items that they share.
+//! A snapshot of one node's assignments. A view shares nearly all its data with the catalog and with the views of other nodes. Comparing two views skips the data that they share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,15 +8,15 @@ use skep_model::*;
 use super::peers::{Peer, Peers};
 use crate::state::Records;
 
-/// What the nodes that host a network are told about that network.
+/// The assignments of one network, for the nodes that host it.
 #[derive(Clone, Default)]
 pub(super) struct NetworkPart {
     pub id: String,
     pub is_encrypted: bool,
     pub item: EncodedItem,
-    /// By the service's id.
+    /// Keyed by service id.
     pub services: Records<EncodedItem>,
-    /// By the id of the task or attachment.
+    /// Keyed by the id of the task or attachment.
     pub endpoints: Records<EncodedItem>,
     /// The ids of the nodes that host the network.
     pub hosts: Records<()>,
@@ -30,7 +29,7 @@ impl NetworkPart {
     }
 }
 
-/// What only one node is told.
+/// The assignments that only one node receives.
 #[derive(Clone, Default)]
 pub(super) struct NodePart {
     pub tasks: Records<EncodedItem>,
@@ -39,10 +38,10 @@ pub(super) struct NodePart {
     pub needs: Arc<Items>,
 }
 
-/// The default view has no items.
+/// A snapshot of one node's assignments. The default view is empty.
 #[derive(Default)]
 pub struct View {
-    /// The catalog's edition from which this view was made.
+    /// The catalog revision from which this view was built.
     pub(super) edition: u64,
     pub(super) swarm: Option<SwarmItem>,
     pub(super) peers: Peers,
@@ -56,8 +55,7 @@ pub struct View {
 }
 
 impl View {
-    /// The changes that turn this view's items into those of `new`, which must be a later view of the same node. The result is only
-    /// for sending, because most of its items are encoded.
+    /// The changes that turn this view into `new`, which must be a later view of the same node. The result is only for sending, because most of its assignments are already encoded.
     pub fn changes_to(&self, new: &View) -> ItemChanges {
         let mut changes = ItemChanges::default();
         changes.put.swarm = new.swarm.clone().filter(|_| new.swarm != self.swarm);
@@ -112,7 +110,7 @@ impl View {
         self.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
     }
 
-    /// Returns a function that gives a peer's item as this view's node gets it.
+    /// Returns a function that selects the form of a peer that this view's node receives: with or without keys.
     fn shown<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedItem {
         let partners: Vec<_> = self
             .networks
@@ -135,7 +133,7 @@ fn add_encoded(changes: &mut EncodedChanges, old: &Records<EncodedItem>, new: &R
     }
 }
 
-/// Adds the changes between two sets of items, unless both are the same set.
+/// Adds the changes between two sets of assignments, unless both are the same allocation.
 fn add(changes: &mut ItemChanges, old: Option<&Arc<Items>>, new: Option<&Arc<Items>>) {
     if old.map(Arc::as_ptr) != new.map(Arc::as_ptr) {
         let none = Items::default();
@@ -147,7 +145,7 @@ fn add(changes: &mut ItemChanges, old: Option<&Arc<Items>>, new: Option<&Arc<Ite
     }
 }
 
-/// The old and the new part of each network that differs. Both lists are ordered by id.
+/// Returns the old and new assignments of each network that differs. Both lists must be ordered by id.
 fn changed_networks<'a>(
     mut old: &'a [Arc<NetworkPart>],
     mut new: &'a [Arc<NetworkPart>],

@@ -1,5 +1,4 @@
-//! The rules for copies of volumes: a copy is missing or too old, a node with data is down, a lease cannot work, or a fail-over has left
-//! newer data behind.
+//! Health rules for volume replication: a standby is missing or too old, a node with data is down, a lease cannot work, or a failover has left newer data behind.
 
 use skep_model::api::finding::Finding;
 use skep_model::*;
@@ -10,12 +9,12 @@ use crate::volume::replication::labels::{self, FAILOVER, NODES};
 use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, trouble};
 use crate::volume::replication::{failover, lease};
 
-/// The trouble of a first copy or of a new lease is reported after this time.
+/// Problems with an initial sync or a new lease are reported only after this time.
 const GRACE: Nanos = 120 * SECOND;
-/// Data that a fail-over has left behind is reported for this long.
+/// Data that a failover has left behind is reported for this long.
 const REMINDER: Nanos = 7 * 24 * 3600 * SECOND;
 
-/// The findings, each with its object. `now` is in nanoseconds.
+/// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
 pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     let mut found = Vec::new();
     for group in policy::all(state) {
@@ -73,7 +72,7 @@ fn standby_is_old(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp
             format!("{subject} has no copy, because the label {NODES} allows no other ready node")
         }
         None => format!("{subject} has no copy, because no other node is ready"),
-        // A first copy may take hours.
+        // An initial sync may take hours.
         Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE => {
             format!("{subject} has no copy yet: {}", trouble(state, replication)?)
         }
@@ -139,7 +138,7 @@ fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &
     Some(Finding::warning(
         "volume-lease",
         text,
-        format!("mend the cause, or remove the label {FAILOVER}"),
+        format!("fix the cause, or remove the label {FAILOVER}"),
     ))
 }
 

@@ -1,4 +1,4 @@
-//! The rules for the data of volumes: tasks wait for a person's choice, or a backup was restored automatically.
+//! Health rules for volume data: tasks wait for an operator's choice, or a backup was restored automatically.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::volume::records::decision::Reason;
 use crate::volume::records::group::Group;
 use crate::volume::records::{candidates, lookup, placement};
 
-/// An automatic restore is reported for this long, unless a person confirms it.
+/// An automatic restore is reported for this long, unless an operator confirms it.
 const RESTORE_NOTICE: Nanos = 7 * 24 * 3600 * SECOND;
 
-/// The findings, each with its object. `now` is in nanoseconds.
+/// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
 pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     let pending = state
         .tasks

@@ -1,8 +1,6 @@
 //! Binds the names in route labels to the stack in which they have resolved.
 //!
-//! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks. Without a binding, removing
-//! a stack's `auth` service would hand its authentication to any other stack's `auth`. With it, the route closes. A name that never
-//! resolved in its own stack is not bound, so stacks can share a service on purpose. Services without a stack count as one stack.
+//! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks. Without a binding, removing a stack's `auth` service would hand its authentication to any other stack's `auth`. With a binding, the route fails closed. A name that never resolved in its own stack is not bound, so stacks can share a service on purpose. Services without a stack count as one stack.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +11,7 @@ use super::hosts::{hostname_of, named, readings, stack_of};
 use super::{is_exposed, is_gateway, is_strict, lends_middlewares};
 use crate::state::{By, ClusterState, networks_of};
 
-/// The longest name in DNS, with its final dot. Each dot in a name adds a key to the index.
+/// The max length of a DNS name, with its final dot. Each dot in a name adds a key to the index.
 const MAX_HOST_NAME: usize = 254;
 
 /// Updates the bindings after the service `id` was created or got a new spec.
@@ -66,7 +64,7 @@ pub fn referenced_keys(spec: &ServiceSpec) -> BTreeSet<String> {
         .collect()
 }
 
-/// The bindings of the previous spec are kept for a rollback. A new service inherits the bindings of its stack.
+/// Computes the service's bound names. The bindings of the previous spec are kept for a rollback. A new service inherits the bindings of its stack.
 fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     if is_gateway(&service.spec) {
         return Vec::new();

@@ -189,8 +189,7 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// Returns an error entry if the name exists only on networks that `asker` may not use. The gateway must not resolve such a name.
-    /// A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
+    /// Returns an error entry if the name exists only on networks that the service `requester` may not use. The gateway must not resolve such a name. A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
     fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
         readings(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();

@@ -11,7 +11,7 @@ pub struct Label {
     pub value: Type,
     /// Words that are valid in addition to the type's values.
     pub keywords: &'static [&'static str],
-    /// What applies without the label, in Markdown.
+    /// The behaviour without the label, in Markdown.
     pub default: &'static str,
     pub description: &'static str,
 }
@@ -82,7 +82,7 @@ pub const LABELS: &[Label] = &[
         "Which nodes may [store a copy](replication.md#where-copies-go)"),
     label("skep.volume.replication-pause", &[Service], Duration("1ms", "10m"), &[], "`1s`",
         "How long a copy may [freeze the task](replication.md#how-a-copy-is-made)"),
-    // The tasks freeze 10 s before a fail-over, and an agent must be able to restart in the time that is left.
+    // Tasks freeze 10 s before a failover, and an agent must be able to restart in the remaining time.
     label("skep.volume.failover", &[Service], Duration("20s", "24h"), &["never"], "`never`",
         "When the copy [takes over by itself](replication.md#automatic-fail-over)"),
     label("skep.cron.schedule", &[Service], Schedule, &[], "the service runs at once",

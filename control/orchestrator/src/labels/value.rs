@@ -17,12 +17,12 @@ pub enum Type {
     /// Only the label's keywords are valid.
     Keyword,
     Bool,
-    /// With its min and max.
+    /// An integer between a min and a max, inclusive.
     Number(u32, u32),
-    /// With its min and max.
+    /// A duration between a min and a max, inclusive.
     Duration(&'static str, &'static str),
     AnyDuration,
-    /// A prefix length is ignored.
+    /// An IP address. A prefix length is ignored.
     Address,
     Addresses,
     Networks,

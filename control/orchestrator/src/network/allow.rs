@@ -11,7 +11,7 @@ use crate::state::{ClusterState, uses_ingress};
 
 /// This label can be set on a service or on the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
-/// A service with this label keeps its [`LABEL`] through deployments that do not know it. `skep migrate` sets both labels.
+/// A service with this label keeps its [`LABEL`] when a deployment omits it. `skep migrate` sets both labels.
 pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
@@ -29,8 +29,7 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     labels::parse_networks(text)
 }
 
-/// Carries the list over from a service's `old` labels to the `new` ones of an update, if [`KEEP_LABEL`] asks for that. An update that
-/// has one of the two labels was made by somebody who knows them, and stays as it is.
+/// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is set. An update that sets either label explicitly is left unchanged.
 pub fn keep(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
     let is_asked = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
@@ -72,7 +71,7 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that the default list fits into a node's message. `networks` is the list's length. `more` is the number of new services.
+/// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the number of new services.
 fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
     if networks == 0 {
         return Ok(());

@@ -131,7 +131,7 @@ impl<'a> Behind<'a> {
 pub struct Candidates<'a> {
     /// The nodes that may be the first choice for holding the address.
     pub first: Vec<&'a Node>,
-    /// The nodes that may appear anywhere in the address's failover order. Includes the nodes in `first`.
+    /// The nodes that may appear anywhere in the address's failover order. Includes the preferred nodes.
     pub all: Vec<&'a Node>,
 }
 

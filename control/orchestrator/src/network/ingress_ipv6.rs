@@ -33,7 +33,7 @@ pub fn default(state: &ClusterState) -> bool {
     })
 }
 
-/// A service with an ingress address of its own accepts only the family of that address.
+/// Whether the service accepts IPv6 clients. A service with a dedicated floating IP accepts only the family of that address.
 pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
     match super::ingress::scope_of(service) {
         Some(address) => address.is_ipv6(),

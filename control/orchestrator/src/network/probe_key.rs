@@ -13,8 +13,7 @@ use skep_model::*;
 
 use crate::state::ClusterState;
 
-/// Returns the [`TurnProbeKey::done`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some
-/// node is still behind. `tables` maps the id of each connected node to the Raft index that the node has applied.
+/// Returns the [`TurnProbeKey::done`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the Raft index that the node has applied.
 pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
     match &cluster.probe_key_change {

@@ -43,9 +43,7 @@ pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != own).collect()
 }
 
-/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `told` has one entry for each reporting node, by
-/// id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half
-/// of its [`partners`].
+/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `reports` has one entry for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half of its [`partners`].
 pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec<(String, bool)> {
     // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large swarm.
     if told.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_cut_off) {

@@ -58,7 +58,7 @@ pub fn of_task(state: &ClusterState, task: &Task) -> Vec<Address> {
 /// Parses the label's value, if there is one.
 ///
 /// # Errors
-/// When the value is invalid, or would let a container pose as a node or as another container.
+/// The value is invalid, or would let a container impersonate a node or another container.
 pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>, Refused> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let refuse = |reason: String| invalid(format!("label {LABEL}: {reason}"));
@@ -71,7 +71,7 @@ pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>
     Ok(sources)
 }
 
-/// An unchanged label is accepted, so that a network that was created later does not block updates. Nodes report such an overlap.
+/// Checks a service's label. An unchanged label is accepted, so that a network that was created later does not block updates. Nodes report such an overlap.
 pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,

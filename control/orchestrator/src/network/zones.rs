@@ -1,5 +1,4 @@
-//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file checks zone names and selects the
-//! service data that nodes need. `agent/src/core/zones.rs` resolves names, and `dns/src/catalog/zone.rs` builds the answers.
+//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file validates zone names and selects the service data that nodes need. `agent/src/core/zones.rs` resolves names, and `dns/src/catalog/zone.rs` builds the responses.
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
@@ -19,7 +18,7 @@ pub const LABEL: &str = "skep.dns.zones";
 /// This node label lists the addresses at which clients reach the node. A node needs the label only if these addresses differ from its
 /// data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
-/// Ports of DNS, and of DNS over TLS (RFC 7858).
+/// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MOST: usize = 8;
 const STACK: &str = "com.docker.stack.namespace";
@@ -179,7 +178,7 @@ fn nodes(state: &ClusterState, service: &Service) -> Vec<u32> {
     Vec::from_iter(BTreeSet::from_iter(nodes.map(|node| node.index)))
 }
 
-/// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs refuse underscores.
+/// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs reject underscores.
 fn names(spec: &ServiceSpec) -> Vec<String> {
     let stack = spec.labels.get(STACK);
     let short = stack.and_then(|stack| {

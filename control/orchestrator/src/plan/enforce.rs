@@ -21,9 +21,7 @@ struct Left {
     generic: Stock,
 }
 
-/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep
-/// their tasks. Checks resources only if `may_lack_room` is set, because a node can become overbooked only when the node itself
-/// changes.
+/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a node can become overbooked only when the node itself changes.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_room: bool) {
     let mut left: BTreeMap<&str, Left> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();

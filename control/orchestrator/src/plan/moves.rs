@@ -1,5 +1,4 @@
-//! Takes each move of volumes through its phases, and decides when a move fails. `core/apply/moves.rs` stores the steps, and
-//! `agent/src/moves/` does the nodes' parts.
+//! Drives each volume move through its phases, and decides when a move fails. `core/apply/moves.rs` stores the steps, and `agent/src/moves/` does the work on the nodes.
 //!
 //! | phase | what happens | ends when |
 //! |---|---|---|
@@ -10,10 +9,9 @@
 //! | moved | the new tasks go to the target; the source retains its data | |
 //! | failed | the new tasks go to the source; the target removes its copy | |
 //!
-//! A fail-over begins in the phase `sending`, in which the target unpacks its copy.
+//! A failover begins in the phase `sending`, in which the target unpacks its standby data.
 //!
-//! The planner keeps no memory, so a new leader goes on from the stored phase. This file also stops the tasks for a restore,
-//! replaces tasks whose data has left their node, and starts the recovery of volumes that have vanished.
+//! The planner is stateless, so a new leader continues from the stored phase. This module also stops the tasks for a restore, replaces tasks whose data has left their node, and starts the recovery of volumes that have disappeared.
 
 use skep_model::*;
 
@@ -56,7 +54,7 @@ pub fn advance(round: &mut Round) {
             stop_tasks(round, node_id, std::slice::from_ref(&record.name));
         }
     }
-    // A volume that no task needs stays away: somebody may have pruned it to free the disk.
+    // Recover a volume only if a task needs it: somebody may have pruned it to free disk space.
     let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
     for record in state.volumes.marked(By::Unavailable) {
         if lookup::live_tasks(state, record).any(is_waiting)
@@ -84,7 +82,7 @@ fn next(state: &ClusterState, of: &VolumeMove) -> Option<MovePhase> {
     is_over.then_some(next)
 }
 
-/// A source sends one move at a time, so that the last pass of each move has the disk and the network to itself.
+/// Whether this move is first in its source's queue. A source sends one move at a time, so that each final pass has the disk and the network to itself.
 fn has_turn(state: &ClusterState, of: &VolumeMove) -> bool {
     let all = state.volume_moves.values();
     let open = all.filter(|other| other.from == of.from && !other.phase().is_decided());

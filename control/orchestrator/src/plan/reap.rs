@@ -67,8 +67,7 @@ fn under_way(service: &Service) -> u64 {
     }
 }
 
-/// Deletes the oldest tasks of a slot until `kept` tasks are left. The newest task always stays. Tasks of the running update stay too,
-/// because they record the update's result. If N restart attempts are allowed, the last N failed attempts also stay.
+/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of the running update stay too, because they record the update's result. If N restart attempts are allowed, the last N failed attempts also stay.
 fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>, service: Option<&Service>) {
     let (Some(kept), Some(service)) = (kept, service) else {
         return;

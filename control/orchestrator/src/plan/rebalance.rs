@@ -91,13 +91,13 @@ fn is_quiet<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'
 /// A branch in the tree that placement preferences form. The swarm's nodes are the leaves of that tree.
 #[derive(Default)]
 struct Branch<'a> {
-    /// The number of tasks in the least crowded sub-branch that has room for another task.
+    /// The number of tasks in the least crowded sub-branch that has capacity for another task.
     least: Option<usize>,
     /// The number of tasks in the most crowded sub-branch, and that sub-branch's name.
     most: Option<(usize, &'a str)>,
 }
 
-/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another branch with free room.
+/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another branch with free capacity.
 fn crowded_node<'a>(ask: &Ask, rooms: &'a [Room]) -> Option<&'a str> {
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for room in rooms {

@@ -9,7 +9,7 @@ use super::round::{MAX_ROUND, Plan};
 use super::schedule::loads::Loads;
 use crate::state::{By, ClusterState};
 
-/// The last state that the planners have seen in full, and the services for which they had work in that state.
+/// The last state that was planned completely, and the services that had work in that state.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     state: Option<Arc<ClusterState>>,
@@ -27,13 +27,12 @@ pub enum News<'a> {
 }
 
 impl Rest {
-    /// Counts the loads of the nodes in the state that is planned next. Without this call, both the plan and [`Rest::begin`] count them.
+    /// Computes the node loads for the state that is planned next. Without this call, both the plan and [`Rest::begin`] compute them.
     pub fn prepare(&mut self, state: &ClusterState) {
         self.loads = self.loads.after(state);
     }
 
-    /// Remembers that `plan` was made from `state`. The services without a step in the plan rest from now on. A busy swarm never has
-    /// an empty plan, so the others must not wait for one.
+    /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now on. Skipping cannot wait for an empty plan, because a busy swarm never has one.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.after(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
@@ -67,7 +66,7 @@ impl Rest {
         }
     }
 
-    /// The wake-up times of the services that are not in `news`.
+    /// The wake-up times of the services that are not in `dirty`.
     pub(super) fn waking<'a>(&'a self, news: &News<'a>) -> impl Iterator<Item = (&'a str, Timestamp)> {
         let all = self.wakes.iter().map(|(id, at)| (id.as_str(), *at));
         all.filter(|(id, _)| !news.has(id))
@@ -161,7 +160,7 @@ fn is_same_ground(before: &ClusterState, now: &ClusterState) -> bool {
         (Some(before), Some(now)) => Arc::ptr_eq(before, now),
         (before, now) => before.is_none() && now.is_none(),
     };
-    // A new network concerns no service that is already there.
+    // A new network affects no existing service.
     let mut networks = before.networks.changes_to(&now.networks);
     cluster && networks.all(|(_, old, _)| old.is_none())
 }

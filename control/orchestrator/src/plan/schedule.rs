@@ -93,8 +93,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     groups
 }
 
-/// Finds the nodes for `count` tasks without reading all nodes, if that is possible. A node without a task or a failure of the service ranks
-/// before all others, and ranks behind such nodes once it has a task. So the emptiest of these nodes get one task each.
+/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. A node with no tasks and no failures of the service outranks all others, but only until it gets a task. So the least loaded of these nodes get one task each.
 fn obvious_nodes<'a>(
     state: &'a ClusterState,
     ask: &Ask,
@@ -176,8 +175,7 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, task
     }
 }
 
-/// Whether the task would start at once beside a predecessor that has yet to stop. This happens when a node comes back on which the
-/// old task ran on, or when a stack is deployed again right after its removal. A READY task waits by itself (`restart.rs`).
+/// Whether the task would start immediately, next to a predecessor that has not stopped yet. This happens when a node returns with the old task still running, or when a stack is redeployed right after its removal. A READY task already waits (`restart.rs`).
 fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;

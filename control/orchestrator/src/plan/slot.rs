@@ -1,6 +1,4 @@
-//! Operations on one *place*. A place is a slot. For a global service, it is a node. This file decides which task represents the
-//! place, and whether that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this
-//! file.
+//! Operations on one slot. For a global service, each node is a slot. This module decides which task is the slot's current task, and whether that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this module.
 
 use skep_model::*;
 
@@ -63,7 +61,7 @@ fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&
         .or_else(|| wanted().next_back())
 }
 
-/// Shuts down all tasks in the slot except `standing`. A healthy running task is kept until `standing` is running and healthy too.
+/// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is running and healthy too.
 pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) {
     for task in slot.iter().filter(|t| is_wanted(t) && t.id != standing.id) {
         if serves(round, standing) || !serves(round, task) {
@@ -72,7 +70,7 @@ pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) 
     }
 }
 
-/// Whether the slot has a healthy running task other than `standing`.
+/// Whether the slot has a healthy running task other than `current`.
 fn is_served(round: &Round, slot: &[&Task], standing: &Task) -> bool {
     slot.iter().any(|t| t.id != standing.id && serves(round, t))
 }

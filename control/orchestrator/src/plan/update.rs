@@ -3,13 +3,11 @@
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
 //!
-//! A *place* is a slot, or a node for a global service. The planner keeps no memory between rounds. Instead, each task records which
-//! update created it, when it ran and how it ended. The service records when the update began and how many places needed a new task.
+//! For a global service, each node counts as a slot. The planner is stateless between rounds. Instead, each task records which update created it, when it ran and how it ended. The service records when the update began and how many slots needed a new task.
 //!
 //! Updates follow these rules, which `core/tests/updates.rs` tries to break:
-//! - The first task that a place gets during an update is its *new task*. The update, the restart policy or a drain may create it.
-//!   If that task's node is lost within the monitor time, the place's next task becomes the new task.
-//! - While `parallelism` places are waiting for their new task to run or fail, the update does not empty another place.
+//! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes the new task.
+//! - While `parallelism` slots are waiting for their new task to run or fail, the update does not empty another slot.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
 //! - The update is complete when the monitor time has passed for every new task.
 
@@ -54,12 +52,12 @@ pub struct Update<'a> {
     draining: Vec<&'a Task>,
     /// The number of slots whose task is being replaced now. These slots count against `--update-parallelism`.
     under_way: usize,
-    /// Ids of the tasks in `open` that are replaced in this round.
+    /// The ids of the outdated tasks that are replaced in this round.
     taken: BTreeSet<&'a str>,
 }
 
 impl<'a> Update<'a> {
-    /// Reads the update's progress from the service and its tasks. `fates` lists the slots or nodes that take part in the update.
+    /// Reads the update's progress from the service and its tasks. `states` lists the slots or nodes that take part in the update.
     pub fn read(
         round: &Round<'a, '_>,
         service: &'a Service,

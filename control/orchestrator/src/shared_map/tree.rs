@@ -6,10 +6,10 @@ use std::sync::Arc;
 /// A branch with more links is split. A write copies one branch for each level, so narrow branches make writes cheap.
 const WIDTH: usize = 16;
 
-/// The beginning of a key, as numbers.
+/// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
 
-/// A key of a map. A search compares prefixes, which lie side by side in memory, and reads a key only if its prefix is equal.
+/// A map key. A search compares prefixes, which are contiguous in memory, and reads a key only if its prefix is equal.
 pub trait Key: Ord {
     /// A smaller key must not have a greater prefix. A key and its borrowed form must have the same prefix.
     fn prefix(&self) -> Prefix;
@@ -84,7 +84,7 @@ pub fn position<K: Borrow<Q>, V, Q: Ord + ?Sized>(links: &[Link<K, V>], prefix: 
     first + links[first..].iter().take_while(is_before).count()
 }
 
-/// Adds an entry. Returns the entry that had the same key. The caller splits `links` if they are too many afterwards.
+/// Adds an entry, and returns the replaced entry with the same key. The caller must split `links` if it has grown too long.
 pub fn insert<K: Ord + Clone, V: Clone>(
     links: &mut Vec<Link<K, V>>,
     entry: Link<K, V>,

@@ -291,7 +291,7 @@ fn formatted(verb: char, value: &Value, precision: Option<&str>) -> String {
     }
 }
 
-/// `format!` is not used, because it panics at a width above 65,535.
+/// Pads the text to `width`. `format!` is not used, because it panics at a width above 65,535.
 fn padded(text: &str, width: usize, flags: &str) -> String {
     let missing = width.saturating_sub(text.chars().count());
     if flags.contains('-') {

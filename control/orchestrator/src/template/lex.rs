@@ -1,14 +1,13 @@
-//! Splits a template into plain text and actions (`{{...}}`), and splits each action into words. Reports invalid characters, numbers
-//! and quotes, with errors such as "unclosed action".
+//! Splits a template into plain text and actions (`{{...}}`), and splits each action into tokens. Reports invalid characters, numbers and quotes, with errors such as "unclosed action".
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
     Text(String),
-    /// The position of the action's first word, and all words of the action.
+    /// The position of the action's first token, and all tokens of the action.
     Action(usize, Vec<Token>),
 }
 
-/// A word of an action, with its position in the text.
+/// A token of an action, with its position in the text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
     pub word: Word,
@@ -49,7 +48,7 @@ pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
     }
 }
 
-/// Splits the text into pieces, and drops comments. `{{- ` trims white space before an action, and ` -}}` trims white space after it.
+/// Splits the text into segments, and drops comments. `{{- ` trims white space before an action, and ` -}}` trims white space after it.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
     let mut pieces = Vec::new();
     let mut at = 0;

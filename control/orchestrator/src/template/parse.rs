@@ -1,12 +1,11 @@
-//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Refuses unknown
-//! functions and variables ("not defined"), and the keywords `define` and `block` ("is not supported").
+//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Rejects unknown functions and variables ("not defined"), and the keywords `define` and `block` ("is not supported").
 
 use std::ops::Range;
 
 use super::functions;
 use super::lex::{Piece, TemplateError, Token, Word, fail, pieces};
 
-/// The nesting limit. Nobody nests this deeply by hand.
+/// The maximum nesting depth. Handwritten templates stay far below it.
 const MAX_DEPTH: usize = 100;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +78,7 @@ pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
     }
 }
 
-/// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the words after the keyword.
+/// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the tokens after the keyword.
 type End = Option<(usize, String, Vec<Token>)>;
 
 struct Parser<'a> {

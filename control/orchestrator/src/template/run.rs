@@ -6,10 +6,9 @@ use super::lex::TemplateError;
 use super::parse::{Base, Command, Node, Operand, Pipeline};
 use super::value::{MAX_OUTPUT, Value};
 
-/// The maximum number of syntax tree nodes that one expansion visits. The work needs a limit, because managers expand templates from
-/// users.
+/// The maximum number of syntax tree nodes that one expansion visits. The limit is needed because managers expand user-supplied templates.
 const MAX_STEPS: usize = 20_000;
-/// The most bytes that all values of one expansion may have together. This limits the memory, and the time for copying.
+/// The maximum total size of all values in one expansion, in bytes. This bounds memory use and copying time.
 const MAX_COPIED: usize = 8 * MAX_OUTPUT;
 
 pub fn run(
@@ -224,7 +223,7 @@ impl Run<'_> {
         self.fields(operand, &value)
     }
 
-    /// Follows the operand's fields. Every operand and every result passes here, and is counted.
+    /// Resolves the operand's fields, and counts the result against the size limits. Every operand and every function result passes through here.
     fn fields(&mut self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let value = self.follow(operand, value)?;
         self.copied += value.size();

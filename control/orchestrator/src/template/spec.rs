@@ -47,10 +47,10 @@ pub fn expand_spec(spec: &ContainerSpec, values: &TemplateValues) -> Result<Cont
     Ok(spec)
 }
 
-/// Expands the templates of one spec, and limits how much they grow together. Each template also has a limit of its own.
+/// Expands the templates of one spec, and limits their combined growth. Each template also has its own limit.
 struct Expander<'a> {
     values: &'a TemplateValues<'a>,
-    /// By how many bytes the texts have grown so far.
+    /// The total growth of the expanded texts so far, in bytes.
     growth: usize,
 }
 
@@ -92,9 +92,7 @@ fn expand_map(
     Ok(())
 }
 
-/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be validated. This
-/// follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one difference. Skep passes in the service's labels,
-/// while Swarm omits them and therefore refuses templates that use labels.
+/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be validated. This follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one difference. Skep passes in the service's labels, while Swarm omits them and therefore rejects templates that use labels.
 pub fn on_some_node(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",

@@ -1,4 +1,4 @@
-//! Tests commands that are proposed again because their answer was lost.
+//! Tests commands that are proposed again because their response was lost.
 
 use skep_model::*;
 
@@ -38,7 +38,7 @@ fn a_command_is_applied_once_and_answered_twice() {
     let index = world.state.index;
     let first = world.state.apply(index + 1, &again);
     assert_eq!(first.refused, None);
-    // A leader that was restored from a snapshot gives the same answer.
+    // A leader that was restored from a snapshot gives the same response.
     world.state = decode(&encode(&world.state)).unwrap();
     assert_eq!(world.state.apply(index + 2, &again), first);
     assert_eq!(world.state.index, index + 2);
@@ -65,7 +65,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
         world.state.apply(index, &other);
     }
     assert_eq!(world.state.apply(index + 1, &slow), first);
-    // The first proposer has now received its answer, and acknowledges the answer in its next command.
+    // The first proposer has now received its response, and acknowledges it in its next command.
     world
         .state
         .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));

@@ -1,4 +1,4 @@
-//! Checks that nodes which follow the leader's catalog always have the items that `assign` defines.
+//! Checks that nodes which follow the leader's catalog always have the assignments that `assign` defines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use crate::assign::{assign, is_withdrawn};
 use crate::network::encryption;
 use crate::state::ClusterState;
 
-/// The changes as a node has them after their way over the network.
+/// Returns the changes as a node decodes them from the network.
 pub fn received(changes: &ItemChanges) -> ItemChanges {
     let bytes = changes.encode_to_vec();
     assert_eq!(bytes.len(), changes.encoded_len());
     ItemChanges::decode(&bytes[..]).unwrap()
 }
 
-/// A catalog, and what each node was told from it.
+/// A catalog, and the assignments that each node has received from it.
 #[derive(Default)]
 pub struct Followers {
     catalog: Catalog,
@@ -28,7 +28,7 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Tells a node what has changed, as the leader does, and returns the node's items. Also checks that nothing needless was sent.
+    /// Sends a node its changes as the leader does, and returns the node's assignments. Also checks that nothing needless was sent.
     pub fn tell(&mut self, state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
         self.catalog.follow(state);
         self.catalog.release(released);
@@ -58,7 +58,7 @@ impl Followers {
     }
 }
 
-/// Each step changes the items of `n1`, although no task of `n1` changes.
+/// Each step changes the assignments of `n1`, although no task of `n1` changes.
 #[test]
 fn items_follow_the_other_objects_that_they_depend_on() {
     let mut world = World::new();

@@ -18,7 +18,7 @@ use crate::{gateway, overview, snapshot};
 const NODES: usize = 20;
 const REPLICAS: u64 = 10;
 
-/// A leader that counts the work of each of its parts. Unlike [`World`], it does not check its results against slower ways.
+/// A leader that counts the work of each of its components. Unlike [`World`], it does not check its results against slower implementations.
 struct Leader {
     world: World,
     catalog: Catalog,
@@ -172,7 +172,7 @@ impl Leader {
     }
 }
 
-/// The large swarm has the same nodes at work, and ten times as many services, networks, tasks and resting addresses on paused nodes.
+/// The large swarm has the same active nodes, and ten times as many services, networks, tasks and quarantined addresses on paused nodes.
 #[test]
 fn the_work_for_one_service_does_not_grow_with_the_other_services() {
     let work = |stacks: usize| {

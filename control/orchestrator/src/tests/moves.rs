@@ -1,5 +1,4 @@
-//! A property test of moves. Simulated nodes run containers that write to volumes, and do their parts in moves. Each node acts on
-//! the items that it last received, so it may lag far behind, and its containers go on while it is down.
+//! A property test of volume moves. Simulated nodes run containers that write to volumes, and do their parts in moves. Each node acts on the assignments that it last received, so it may lag far behind. Its containers keep running while it is down.
 //!
 //! The invariant: a container only ever writes to a copy that has all earlier writes.
 
@@ -21,7 +20,7 @@ const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), (
 #[derive(Clone, Debug)]
 enum Event {
     Plan,
-    /// The node receives its items.
+    /// The node receives its assignments.
     Tell(&'static str),
     Act(&'static str),
     /// The planner and all nodes take one step.

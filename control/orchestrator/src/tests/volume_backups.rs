@@ -1,4 +1,4 @@
-//! Tests when backups are due and late, what nodes are told, and how a restore stops and starts tasks.
+//! Tests when backups are due and late, which assignments nodes get, and how a restore stops and starts tasks.
 
 use std::collections::BTreeSet;
 

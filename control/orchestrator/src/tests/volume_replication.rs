@@ -1,4 +1,4 @@
-//! Tests which copies exist, when a copy may be removed, and how a fail-over moves the tasks.
+//! Tests which standbys exist, when a standby may be removed, and how a failover moves the tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ fn set_interval(world: &mut World, every: Nanos) {
     lead(world);
 }
 
-/// Lets the leader decide until it has nothing more to say.
+/// Applies the leader's decisions until it has no more.
 fn lead(world: &mut World) {
     for _ in 0..5 {
         let mut number = world.state.index * 100;
@@ -543,7 +543,7 @@ fn a_copy_that_a_label_asked_for_outlives_the_service_by_a_day() {
         &mut world,
         Change::RemoveService(RemoveService { id: "db".into() }),
     );
-    // The leader looks while the task is still running.
+    // The leader checks while the task is still running.
     lead(&mut world);
     world.settle();
     world.now += 23 * 60 * MINUTE;

@@ -163,7 +163,7 @@ impl World {
         acted
     }
 
-    /// A node's items. For some states, also checks that the leader's catalog has the same items. Checking all states takes too long.
+    /// Returns a node's assignments. For some states, also checks that the leader's catalog agrees. Checking all states takes too long.
     pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Items {
         match self.state.index % 8 {
             0 => self.followers.borrow_mut().tell(&self.state, node_id, released),

@@ -1,22 +1,21 @@
-//! Reads and checks the label `skep.volume.folders`. The label names bind-mounted folders that hold a service's data. Such a folder
-//! counts as a local volume: the task stays with it, and `skep volume move` moves it. Also decides which folders belong to the system.
+//! Reads and validates the label `skep.volume.folders`. The label names bind-mounted directories that hold a service's data. Such a directory counts as a local volume: the task stays with it, and `skep volume move` moves it. Also defines which directories belong to the system.
 
 use skep_model::*;
 
 /// The value is a list of absolute paths, separated by commas.
 pub const LABEL: &str = "skep.volume.folders";
 
-/// The top-level folders of the operating system (Filesystem Hierarchy Standard 3.0, and package managers).
+/// The top-level directories of the operating system (Filesystem Hierarchy Standard 3.0, and package managers).
 const SYSTEM: [&str; 19] = [
     "bin", "boot", "dev", "efi", "etc", "lib", "lib32", "lib64", "libx32", "nix", "ostree", "proc", "root",
     "run", "sbin", "snap", "sys", "usr", "var",
 ];
-/// Programs of the system that live outside of [`SYSTEM`].
+/// Directories of system programs outside of [`SYSTEM`].
 const PROGRAMS: [&str; 3] = ["/opt/bin", "/opt/cni", "/opt/containerd"];
-/// The places in [`SYSTEM`] that hold only users' data.
+/// The directories inside [`SYSTEM`] that hold only user data.
 const EXCEPTIONS: [&str; 2] = ["/var/data", "/var/www"];
 
-/// The folders that the label names, without a slash at the end.
+/// The directories that the label names, without a trailing slash.
 pub fn named(labels: &Labels) -> impl Iterator<Item = &str> {
     let list = labels.get(LABEL).into_iter().flat_map(|list| list.split(','));
     list.map(str::trim)
@@ -24,12 +23,12 @@ pub fn named(labels: &Labels) -> impl Iterator<Item = &str> {
         .map(|path| path.trim_end_matches('/'))
 }
 
-/// Whether a volume is a folder. The names of Docker's volumes contain no slash.
+/// Whether a volume name refers to a directory. The names of Docker volumes contain no slash.
 pub fn is_folder(volume: &str) -> bool {
     volume.starts_with('/')
 }
 
-/// Whether `path` is `folder` or lies inside it.
+/// Whether `path` is `dir` or lies inside it.
 pub fn is_within(path: &str, folder: &str) -> bool {
     let rest = path.strip_prefix(folder);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -42,16 +41,16 @@ pub fn bound(task: &TaskSpec) -> impl Iterator<Item = &str> {
     binds.map(|mount| mount.source.as_str())
 }
 
-/// Checks that a move may replace this folder. Each node checks again, and also looks for symbolic links.
+/// Checks that a move may replace this directory. Each node checks again, and also looks for symbolic links.
 ///
 /// # Errors
-/// The reason, for users.
+/// The path is not allowed. The message tells the user why.
 pub fn check_path(path: &str) -> Result<(), String> {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     if !is_folder(path) || path.contains("{{") || parts.iter().any(|part| part.is_empty()) {
         return Err(format!("{path:?} is not a plain absolute path below /"));
     }
-    // This also refuses `..`, and folders such as `.ssh`.
+    // This also refuses `..`, and directories such as `.ssh`.
     if parts.iter().any(|part| part.starts_with('.')) {
         return Err(format!("{path} has a part that begins with a dot"));
     }

@@ -1,5 +1,4 @@
-//! Says which local volumes a task uses, where their records are, and which nodes the task must avoid because of a move or
-//! a restore. Also decides when a constraint gives way to moved data (`skep.volume.unpin`). `core/moves.rs` decides what can be moved.
+//! Determines which local volumes a task uses, finds their records, and lists the nodes that the task must avoid during a move or a restore. Also decides when a constraint is ignored in favor of moved data (`skep.volume.unpin`). `core/moves.rs` decides what can be moved.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +9,13 @@ use crate::state::*;
 use crate::template::{TemplateValues, expand};
 use crate::{constraint, placement};
 
-/// The service's current labels. If the service was removed, the labels that it had when the task was made.
+/// Returns the service's current labels. If the service was removed, returns the labels that it had when the task was created.
 fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
     let service = state.services.get(&task.service_id);
     service.map_or(&task.service.labels, |service| &service.spec.labels)
 }
 
-/// The labelled folders that the task mounts.
+/// Returns the labelled directories that the task mounts.
 pub fn folders_of<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
     let is_bound =
         |folder: &str| bind_mounts::bound(&task.spec).any(|source| bind_mounts::is_within(source, folder));
@@ -29,7 +28,7 @@ pub fn mounts_of(task: &Task) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| placement::is_local_volume(mount))
 }
 
-/// The task's local volumes and labelled folders, with templates expanded.
+/// Returns the names of the task's local volumes and labelled directories, with templates expanded.
 pub fn of_task(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let named = mounts_of(task).map(|mount| expanded(state, task, &mount.source));
     named.chain(folders_of(state, task).map(str::to_string)).collect()
@@ -67,7 +66,7 @@ pub fn varies(mount: &Mount) -> bool {
     mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
 }
 
-/// Whether each new task gets another volume.
+/// Whether each new task gets a different volume.
 pub fn is_named_after_task(mount: &Mount) -> bool {
     varies(mount)
         && [".Task.ID", ".Task.Name"]
@@ -75,12 +74,12 @@ pub fn is_named_after_task(mount: &Mount) -> bool {
             .any(|part| mount.source.contains(part))
 }
 
-/// The task's slot, as in [`VolumeRecord::users`].
+/// Returns the task's slot in the format of [`VolumeRecord::users`].
 pub fn user_of(task: &Task) -> String {
     format!("{}.{}", task.service.name, task.slot)
 }
 
-/// The volume that the node has under this name.
+/// Returns the record of the volume with this name on the node.
 pub fn record<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = state.volumes.by(By::Node, node_id).map(|record| &**record);
     records.find(|record| record.node_id == node_id && record.name == name)
@@ -91,12 +90,12 @@ pub fn named<'a>(state: &'a ClusterState, name: &str) -> impl Iterator<Item = &'
     state.volumes.by(By::Name, name).map(|record| &**record)
 }
 
-/// The volumes that have this user.
+/// Returns the volumes whose [`VolumeRecord::users`] include `user`.
 pub fn used_by<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
     state.volumes.by(By::Service, user).map(|record| &**record)
 }
 
-/// The node with the data, if only one volume of this name has any.
+/// Returns the node with the data, if exactly one volume of this name has data.
 pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
     let with_data = named(state, name).filter(|record| record.has_data());
     let mut nodes = with_data.filter_map(|record| state.nodes.get(&record.node_id));
@@ -106,8 +105,7 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
         .map(|node| &**node)
 }
 
-/// Whether the task may only run on the node that has its data. A task that only reads its volumes has left no data behind. Such a
-/// task is tied only by the label, or if it shares a recorded volume.
+/// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no data behind. Such a task is tied to a node only if it has the affinity label, or if it shares a recorded volume.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
     let shares = || used_by(state, &user_of(task)).any(|record| of_task(state, task).contains(&record.name));
@@ -115,8 +113,7 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     placement::stays_with_data(service) && (is_requested || writes() || shares())
 }
 
-/// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.
-/// The node does not decide if the service asks for affinity by its label, or has labelled folders.
+/// Whether the node may report that the task's data is stored elsewhere. This is needed because an `external` volume on NFS or with a plugin looks local in the spec. It does not apply if the service has the affinity label or labelled directories.
 pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
     !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
         && folders_of(state, task).next().is_none()
@@ -169,7 +166,7 @@ pub fn is_live(task: &Task) -> bool {
     is_assigned(task) && !has_ended(task)
 }
 
-/// The tasks that may still write to the source's data.
+/// Returns the tasks that may still write to the data on the move's source node.
 pub fn writers<'a>(state: &'a ClusterState, of: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
     live_users(state, &of.from, &of.volumes)
 }
@@ -184,7 +181,7 @@ pub fn live_users<'a>(
     tasks.filter(move |task| uses(state, task, volumes))
 }
 
-/// Describes the backup, restore or test that works on one of these volumes on the node.
+/// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
 pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     state.volume_jobs.values().find_map(|job| {
         let (volume, kind) = (job.shares(node_id, volumes)?, job.kind().word());
@@ -194,7 +191,7 @@ pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Opti
     })
 }
 
-/// The restores that need their tasks stopped.
+/// Returns the restore jobs in the swap phase, whose tasks must be stopped.
 pub fn swaps(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
     let jobs = state.volume_jobs.values().map(|job| &**job);
     jobs.filter(|job| job.phase() == VolumeJobPhase::Swapping)
@@ -208,7 +205,7 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
-/// The task's volumes whose names no other task of its service uses.
+/// Returns the task's volumes whose names no other task of its service uses.
 pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
         return BTreeSet::new();
@@ -222,17 +219,16 @@ pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
         .collect()
 }
 
-/// A node that must not get a task.
+/// A node that must not run a task, and why.
 pub struct Bar {
     pub node_id: String,
-    /// The reason, for users.
+    /// The user-facing reason.
     pub text: String,
 }
 
-/// The nodes where the task would find a half copy or a stale copy.
+/// Returns the nodes on which the task would find partial or stale data.
 ///
-/// From the stop until the decision, both nodes of a move are barred. After the decision, the node with the invalid copy stays barred
-/// until it reports that the copy is out of the way. A node is also barred while a restore swaps the task's data there.
+/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that, the node with the invalid copy stays excluded until it reports that the copy is out of the way. A node is also excluded while a restore swaps the task's data there.
 pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
     let mut bars = Vec::new();
     let mut bar = |node_id: &String, text: String| {
@@ -272,8 +268,7 @@ pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
     bars
 }
 
-/// Whether the task may be on the node with its data although that node does not meet all of `constraints`. That takes the label
-/// `skep.volume.unpin`, and no unmet constraint except those that name a single node.
+/// Whether the task may run on the node with its data although that node does not meet all `constraints`. This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single node.
 pub fn is_unpinned(
     state: &ClusterState,
     task: &Task,

@@ -1,6 +1,4 @@
-//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API asks this
-//! before it stores a move. The planner (`plan/moves.rs`) asks again until the move is decided, because services may change meanwhile.
-//! Also builds what the two nodes are told.
+//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API checks this before it stores a move. The planner (`plan/moves.rs`) checks again until the move is decided, because services may change meanwhile. Also builds the assignments of the source and target nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +34,7 @@ pub struct Group<'a> {
     node_id: &'a str,
     pub volumes: BTreeSet<String>,
     tasks: Vec<Arc<Task>>,
-    /// The tasks that mount one of the group's folders without naming it in their label.
+    /// The tasks that mount one of the group's directories without naming it in their label.
     strangers: Vec<Arc<Task>>,
 }
 
@@ -93,13 +91,13 @@ impl<'a> Users<'a> {
         tasks.map(|task| &**task).collect()
     }
 
-    /// The volumes and labelled folders that tasks use on the node.
+    /// The volumes and labelled directories that tasks use on the node.
     pub fn volumes(&self) -> BTreeSet<&str> {
         let real = self.users.iter().filter(|user| !user.task.id.is_empty());
         real.flat_map(|user| &user.volumes).map(String::as_str).collect()
     }
 
-    /// The labelled folders that services use on the node, or may use there because they have no tasks.
+    /// The labelled directories that services use on the node. Includes those of services without tasks, whose data could be on this node.
     pub fn folders(&self) -> BTreeSet<&str> {
         let all = self
             .users
@@ -159,8 +157,7 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
     names
 }
 
-/// A task without an id that stands for a service whose data could be on any node, because it is scaled to 0 or has never run. Its
-/// volumes still belong together.
+/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. Its data could be on any node, but its volumes still belong together.
 fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
@@ -172,7 +169,7 @@ fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Ar
 }
 
 impl Group<'_> {
-    /// A task without an id stands for a service that has no task.
+    /// The group's tasks. A task without an id is a placeholder for a service that has no task.
     pub fn tasks(&self) -> &[Arc<Task>] {
         &self.tasks
     }
@@ -202,7 +199,7 @@ impl Group<'_> {
         if let Some(reason) = self.volumes.iter().find_map(|volume| self.has_left(volume)) {
             return Some(reason);
         }
-        // A folder that has moved before had the label then. Its services may be gone now.
+        // A directory that was moved before had the label at that time. Its services may be gone now.
         let is_unnamed = |volume: &&String| {
             bind_mounts::is_folder(volume) && local::record(self.state, self.node_id, volume).is_none()
         };
@@ -249,7 +246,7 @@ impl Group<'_> {
         if let Some(moved) = records.find(|record| record.left.iter().any(|id| id == self.node_id)) {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
-        // A move would give this leftover the name of the valid data.
+        // A move would replace the valid data with this leftover.
         let to = local::only_node(self.state, volume)?;
         let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {
@@ -335,7 +332,7 @@ impl Group<'_> {
     }
 }
 
-/// Names the label if only constraints that pin the task keep it from the node.
+/// Suggests the unpin label if the node is excluded only by constraints that pin the task to one node.
 fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
     let constraints = constraint::parse_all(&task.spec.placement.as_ref()?.constraints)?;
     let is_pinned = constraints.iter().all(|one| one.is_pin() || one.is_met(to));
@@ -343,7 +340,7 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
         .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
 }
 
-/// The node's roles in moves. The source has no part in a move that failed, nor in a fail-over until that is decided.
+/// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not decided yet.
 pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
     let item = |of: &VolumeMove| {
         let is_source = of.from == node_id;
@@ -391,7 +388,7 @@ pub fn peer(node: &Node) -> MovePeer {
     }
 }
 
-/// Lists what the tasks need on the target besides their data.
+/// Adds the images and bind-mount paths that the tasks need on the target.
 fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
     let group = Users::on(state, &of.from).group(&of.volumes);
     let (mut images, mut paths) = (BTreeSet::new(), BTreeSet::new());

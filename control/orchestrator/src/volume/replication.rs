@@ -1,8 +1,6 @@
-//! The managers' rules for the replication of volumes, and for fail-over. The leader decides which copies exist (`plan.rs`). The
-//! two nodes of a copy then work by themselves (`agent/src/replication/`), and report how old the copy is.
+//! The managers' rules for volume replication and failover. The leader decides which standby copies exist (`plan.rs`). The source node and the standby node then replicate on their own (`agent/src/replication/`), and report the age of the copy.
 //!
-//! A *fail-over* is a move whose data comes from the copy, because the source is down (`failover.rs`). A person starts it, or the
-//! leader does when the source's lease is revoked (`lease.rs`).
+//! A failover is a move that takes its data from the standby copy, because the source is down (`failover.rs`). A user starts it, or the leader does when the source's lease is revoked (`lease.rs`).
 
 pub mod failover;
 pub mod items;

@@ -130,7 +130,7 @@ fn an_address_has_its_name_in_the_clients_networks_only() {
 #[test]
 fn every_task_comes_first_about_equally_often() {
     let mut first: BTreeMap<IpAddr, usize> = BTreeMap::new();
-    // Even turns only: a resolver that always asks for A and AAAA together sees no others.
+    // Uses only even rotation counters, because a resolver that always queries A and AAAA together sees no others.
     for turn in (0..4000).step_by(2) {
         let question = Question::Name {
             name: "tasks.web".into(),

@@ -102,7 +102,7 @@ fn a_large_answer_is_cut_to_the_clients_limit() {
         assert!(bytes.len() <= limit, "{} > {limit}", bytes.len());
         let message = Message::from_vec(&bytes).unwrap();
         assert!(message.metadata.truncation);
-        // What is left is worth having: at least two thirds of what would fit.
+        // The truncated response is still useful: it has at least two thirds of the records that would fit.
         assert!(
             message.answers.len() * 16 > limit * 2 / 3,
             "{} answers",
@@ -134,7 +134,7 @@ fn what_is_not_a_plain_query_gets_its_code() {
 
     let mut future = query("web.", RecordType::A, Some(1232));
     future.edns.as_mut().unwrap().set_version(1);
-    // 16, which is BADSIG in a signed message: the parser names it so.
+    // Code 16 is also BADSIG in a signed message, and the parser uses that name.
     let code = u16::from(ask(&table, &future, Transport::Udp).metadata.response_code);
     assert_eq!(code, u16::from(ResponseCode::BADVERS));
 
@@ -203,7 +203,7 @@ fn a_relayed_answer_keeps_the_clients_case_and_id() {
     assert_eq!(message.answers[0].ttl, 60);
 }
 
-/// A valid query with some bytes changed: gets further than noise does.
+/// Generates a valid query with some bytes changed, which gets further than random bytes do.
 fn damaged() -> impl Strategy<Value = Vec<u8>> {
     let kind = prop_oneof![Just(RecordType::A), Just(RecordType::PTR), Just(RecordType::ANY)];
     let name = "([a-z0-9_]{1,20}\\.){0,5}";

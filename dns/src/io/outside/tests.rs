@@ -89,7 +89,7 @@ async fn idle_connections_from_a_whole_network_keep_nobody_out() {
     let _server = sockets.serve(&answers, config).unwrap();
     let mut early = connect(CLIENT, tcp).await;
     assert!(ask(&mut early).await);
-    // Most places are taken without a socket, to stay within the usual limit of open files.
+    // Most permits are taken without a socket, to stay within the usual limit of open files.
     let flooder = |n: usize| [127, 0, 1, (n % 250) as u8 + 1];
     let take = |n| answers.places.take(flooder(n).into());
     let taken: Vec<Place> = (0..CONNECTIONS.in_all).map(take).collect();

@@ -3,7 +3,7 @@
 use super::*;
 
 const DAY: u32 = 24 * 3600;
-/// The first sequence numbers behind the SYNs. The client's wraps around soon.
+/// The first sequence numbers after the SYNs. The client's number wraps around soon.
 const CLIENT: u32 = u32::MAX - 100;
 const TASK: u32 = 7_000_000;
 
@@ -51,7 +51,7 @@ fn only_the_tasks_own_number_establishes() {
         for acknowledged in [0, TASK - 1, TASK + 1] {
             let mut flow = answered();
             from_client(&mut flow, &segment(flags, CLIENT, acknowledged), false);
-            // The task's answers to such packets.
+            // The task's responses to such packets.
             task(&mut flow, TCP_ACK, CLIENT);
             assert!(lifetime_s(TCP, &flow) <= 30, "{flags:#x} {acknowledged}");
         }
@@ -184,7 +184,7 @@ fn the_last_acknowledgement_is_told_from_another_connections() {
         (1000, 1001, true),
         (1000, 1000 + 64_000, true),
         (u32::MAX, 0, true),
-        // The client has not yet read all that was said.
+        // The client has not yet read all that the task sent.
         (1000, 1000_u32.wrapping_sub(6_000_000), true),
         (1000, 500_000_000, false),
         (500_000_000, 1000, false),

@@ -85,7 +85,7 @@ mod tests {
         let tables = Tables {
             uplinks: vec![UplinkEntry {
                 ifindex: 2,
-                // The holder has the swarm's addresses among its own.
+                // The active node has the floating IPs among its own addresses.
                 addresses: vec![ip(1), ip(50), ip(51)],
                 ..UplinkEntry::default()
             }],
@@ -110,7 +110,7 @@ mod tests {
     }
 
     proptest! {
-        /// No two share a placeholder, all are in the range, and the order of the entries means nothing.
+        /// Placeholders are unique, are within the range, and do not depend on the order of the entries.
         #[test]
         fn placeholders_are_distinct(addresses in proptest::collection::btree_set(any::<u32>(), 0..600)) {
             let entry = |address: &u32| IngressEntry {

@@ -11,8 +11,7 @@ const OWN: [u8; 4] = [192, 0, 2, 1];
 const BRIDGE: [u8; 4] = [172, 17, 0, 1];
 const FLOATING: [u8; 4] = [192, 0, 2, 50];
 
-/// Port 80 is published everywhere, 81 on the floating address alone, 53 everywhere; 127.0.0.53 answers DNS
-/// itself.
+/// Ports 80 and 53 are published on all addresses, and port 81 only on the floating IP. A local resolver listens on 127.0.0.53.
 struct Fake;
 
 impl Node for Fake {
@@ -69,11 +68,11 @@ fn loopback_and_own_addresses_lead_to_the_mesh() {
     assert_eq!(dial(&v4([192, 0, 2, 2]), 80), None);
     assert_eq!(dial(&v4([0, 0, 0, 0]), 80), None);
     assert_eq!(destination(&mut Fake, 17, &v4(OWN), 80_u16.to_be()), None);
-    // A dedicated address answers its own ports only.
+    // A dedicated address serves only its own ports.
     assert_eq!(dial(&v4(FLOATING), 80), None);
     assert_eq!(dial(&v4(FLOATING), 81), Some(DEDICATED));
     assert_eq!(dial(&v4(OWN), 81), None);
-    // Who was there before is reached.
+    // A server that was listening before the port was published stays reachable.
     assert_eq!(dial(&v4([127, 0, 0, 53]), 53), None);
     assert_eq!(dial(&v4([127, 0, 0, 1]), 53), Some(MESH));
 }
@@ -111,8 +110,7 @@ fn published_ports_are_nobody_elses() {
 }
 
 proptest! {
-    /// As long as no more destinations are in use than there are slots, each answer comes from what was
-    /// dialed last for it.
+    /// As long as there are no more destinations than slots, each reply appears to come from the address that was last dialed for it.
     #[test]
     fn what_was_dialed_is_recalled(dialed in proptest::collection::vec((0_u8..=255, 0_u16..DIALED_SLOTS as u16), 1..40)) {
         let mut value = DialedValue::default();

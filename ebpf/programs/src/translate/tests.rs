@@ -70,7 +70,7 @@ fn transport<A: Ip>(protocol: u8, tuple: &Tuple<A>, payload: &[u8]) -> Vec<u8> {
     b
 }
 
-/// An IPv6 packet of its own, from the IP header on.
+/// Builds an IPv6 packet, from the IP header on.
 fn long_ip(protocol: u8, tuple: &Tuple<Address>, transport: &[u8]) -> Vec<u8> {
     let mut b = std::vec![0x60, 0, 0, 0, 0, 0, protocol, 64];
     b[4..6].copy_from_slice(&(transport.len() as u16).to_be_bytes());

@@ -11,7 +11,7 @@ use crate::lab::{Lab, node_address};
 use crate::peers::*;
 use crate::scaling::echo;
 
-/// More than a row names.
+/// More tasks than a row can list.
 const TASKS: u8 = 8;
 
 /// The number of the connection's task.
@@ -38,7 +38,7 @@ fn tasks(connections: &[(TcpStream, u8)]) -> BTreeSet<u8> {
     connections.iter().map(|(_, task)| *task).collect()
 }
 
-/// Tells the nodes one after the other. No connection may notice.
+/// Updates the nodes one at a time. No connection may break.
 fn switch(lab: &mut Lab, flags: u32, open: &[(TcpStream, u8)]) {
     for entry in &mut lab.tables.published {
         entry.flags = flags;
@@ -100,7 +100,7 @@ fn a_node_with_an_older_table_resets_no_connection() {
             ..published(8080, tasks)
         }];
     };
-    // The client's row is one of these orders.
+    // The client's row has one of these orders.
     for [entry, behind, new] in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         publish(&mut lab, &[entry, behind], 0);
         lab.sync();

@@ -15,7 +15,7 @@ use crate::peers::*;
 /// Another address of the same client.
 const OTHER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
-/// Silence is no answer within this time, and a packet that was dropped with the right reason.
+/// A blocked client gets no response within this time, and its packet is dropped with the right reason.
 const SILENCE: Duration = Duration::from_millis(300);
 
 fn networks(texts: &[&str]) -> Arc<[ipnet::IpNet]> {
@@ -40,7 +40,7 @@ fn lab(allowed: &[&str]) -> Lab {
     lab
 }
 
-/// The client uses this address of its own towards `to` from now on.
+/// Makes the client use the address `source` for packets to `to`.
 fn call_from(lab: &Lab, source: Ipv4Addr, to: Ipv4Addr) {
     lab.client
         .ip(&format!("route replace {to}/32 dev eth0 src {source}"));
@@ -57,7 +57,7 @@ fn is_answered_by_silence(lab: &mut Lab, node: usize, to: impl Into<IpAddr>, por
     assert!(lab.nodes[node].drops(DropReason::NotAllowed) > before, "{to}");
 }
 
-/// Entries of the map in the kernel of the first node.
+/// Counts the entries of the first node's kernel map.
 fn stored(lab: &Lab) -> usize {
     use aya::maps::lpm_trie::LpmTrie;
     use aya::maps::{Map, MapData};
@@ -85,13 +85,13 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
         is_answered_by_silence(&mut lab, node, to, 8080);
         call_from(&lab, CLIENT, to);
         ask(&lab.client, to, 8080).expect("allowed");
-        // Nodes may always, and so may what runs on them.
+        // Nodes and their containers are always allowed.
         let other = node_address(2 - node as u32);
         let said = ask(&lab.nodes[node].space, other, 8080).expect("a node");
         assert_eq!(said, format!("task {to}"));
     }
     assert_eq!(stored(&lab), 1, "the set before is gone");
-    // An agent that starts again finds the set.
+    // A restarted agent finds the existing set.
     lab.nodes[0].open();
     lab.sync();
     assert_eq!(stored(&lab), 1);
@@ -140,7 +140,7 @@ fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
     client.write_all(b"x").expect("a socket takes a byte");
     let error = client.read(&mut [0]).expect_err("not allowed any more");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
-    // The task hears of it with its next word.
+    // The task notices when it next sends.
     served.write_all(b"x").expect("a socket takes a byte");
     let error = served.read(&mut [0]).expect_err("the client is gone");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
@@ -175,7 +175,7 @@ fn address_families_are_limited_apart() {
     is_answered_by_silence(&mut lab, 1, node_address_v6(2), 8080);
 }
 
-/// Another program answers there: nothing but the limit is ours.
+/// Another program serves this port. Skep only enforces the allow list.
 #[test]
 fn a_port_of_the_host_is_limited_and_stays_the_stacks() {
     let mut lab = lab(&[]);
@@ -193,7 +193,7 @@ fn a_port_of_the_host_is_limited_and_stays_the_stacks() {
     assert_eq!(said, "host 127.0.0.1");
     call_from(&lab, OTHER, to);
     is_answered_by_silence(&mut lab, 0, to, 8090);
-    // Nothing keeps others from the port.
+    // Skep does not reserve the port, so other programs can bind it.
     let node = &lab.nodes[1].space;
     node.run(|| TcpListener::bind("0.0.0.0:8090"))
         .expect("a free port");

@@ -16,7 +16,7 @@ use crate::space::Space;
 const ALONE: u32 = 4098;
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 10);
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
-/// Of the node's bridge for other containers.
+/// The address of the node's bridge for other containers.
 const BRIDGE: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 1);
 const VXLAN_PORT: u16 = 4789;
 
@@ -80,7 +80,7 @@ fn run(lab: &mut Lab, program: Program, bytes: &[u8]) -> Verdict {
     outcome.verdict
 }
 
-/// The verdict, with the proof that it was counted.
+/// Asserts that the packet is dropped for `reason`, and that the drop is counted.
 fn counted(lab: &mut Lab, program: Program, bytes: &[u8], reason: DropReason, what: &str) {
     let before = lab.nodes[0].drops(reason);
     assert_eq!(run(lab, program, bytes), Verdict::Drop(reason), "{what}");
@@ -113,7 +113,7 @@ fn addresses_that_no_packet_between_hosts_has() {
             &what,
         );
     }
-    // Another address of this node alone.
+    // Another address that only this node has.
     let loopback = Ipv4Addr::new(192, 0, 2, 77);
     lab.anycast = Some(loopback);
     lab.sync();
@@ -186,14 +186,14 @@ fn fragments_that_change_the_header_of_the_first_one() {
         let later = run(&mut lab, program, &fragment(&frame, 24, false));
         assert!(matches!(later, Verdict::Redirect { .. }), "{later:?}");
     }
-    // Beyond the largest packet there is.
+    // This fragment ends beyond the max packet size.
     let frame = from_container(app(12), UDP, 80);
     let what = "longer than 64 kB";
     let bytes = fragment(&frame, 65_528, false);
     counted(&mut lab, Program::Container, &bytes, DropReason::Malformed, what);
 }
 
-/// A sender uses each of its 65,536 numbers for datagrams again and again.
+/// A sender reuses each of its 65,536 IP identification values.
 #[test]
 fn fragments_for_the_node_do_not_follow_an_earlier_datagram_with_their_number() {
     let mut lab = lab();
@@ -263,7 +263,7 @@ fn claims_to_other_addresses() {
             &what,
         );
     }
-    // Announcements of its own change nothing for anybody.
+    // A container's gratuitous ARP for its own address has no effect on others.
     let bytes = arp(true, own, app(10), app(10));
     counted(
         &mut lab,
@@ -282,7 +282,7 @@ fn containers_at_the_control_ports_of_nodes() {
     for node in nodes {
         cases.extend([(node, TCP, 2377), (node, UDP, 7946), (node, UDP, VXLAN_PORT)]);
     }
-    // A VXLAN packet to anywhere else leaves with the node's address, and a node may have addresses that nobody was told.
+    // A VXLAN packet to any other host leaves with the node's address, and a node may have addresses that the swarm does not know.
     cases.push((OUTSIDE, UDP, VXLAN_PORT));
     for (to, protocol, port) in cases {
         let bytes = from_container(to, protocol, port).bytes();
@@ -308,7 +308,7 @@ fn containers_at_the_control_ports_of_nodes() {
             "{to}:{port}"
         );
     }
-    // Between containers these are ports like all others.
+    // Between containers, these are ordinary ports.
     let bytes = from_container(app(11), UDP, VXLAN_PORT).bytes();
     let verdict = run(&mut lab, Program::Container, &bytes);
     assert!(matches!(verdict, Verdict::Redirect { .. }), "{verdict:?}");
@@ -326,7 +326,7 @@ fn inject(space: &Space, vni: u32, frame: &[u8]) {
     });
 }
 
-/// Expects that exactly this becomes of it.
+/// Injects the frame, and asserts that it is dropped for `reason`.
 fn injected(lab: &mut Lab, peer: bool, vni: u32, frame: &Frame, reason: DropReason) {
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters");
     let drops = lab.nodes[0].drops(reason);
@@ -356,7 +356,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
         source,
         ..from_container(destination, UDP, 80)
     };
-    // The same frame that a peer may send comes from an address that is no node's.
+    // A frame that a peer may send, but from an address that belongs to no node.
     let good = inner(app(12), app(10));
     injected(&mut lab, false, APP, &good, DropReason::UnknownPeer);
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters").redirected;
@@ -369,7 +369,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
     }
     let after = lab.nodes[0].with(|d| d.counters()).expect("counters").redirected;
     assert!(after > before, "an honest peer");
-    // A node of the swarm that hosts nothing of the network, in the name of its own container and in nobody's.
+    // A swarm node that is not on the network sends with its own container's address, and with an unassigned address.
     for source in [app(12), Ipv4Addr::new(10, 0, 2, 77)] {
         injected(
             &mut lab,
@@ -380,7 +380,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
         );
     }
     injected(&mut lab, true, 5000, &good, DropReason::UnknownNetwork);
-    // Errors come from routers, whose addresses nobody knows: what they are about tells.
+    // ICMP errors come from routers with unknown addresses, so the embedded packet decides.
     let about = Frame {
         source_port: 80,
         destination_port: 40_000,
@@ -408,7 +408,7 @@ fn mesh_packets_that_no_entry_node_makes() {
     };
     let loopback = Ipv4Addr::LOCALHOST;
     injected(&mut lab, true, 1, &inner(loopback, 1, 1, 2), DropReason::Martian);
-    // In another node's name, sent on more often than there are ranks, and of no kind.
+    // Mesh packets with another node's identity, with more hops than there are ranks, and with an invalid kind.
     injected(&mut lab, true, 1, &inner(CLIENT, 1, 1, 1), DropReason::MeshLoop);
     injected(&mut lab, true, 2, &inner(CLIENT, 1, 9, 2), DropReason::MeshLoop);
     injected(&mut lab, true, 1, &inner(CLIENT, 7, 1, 2), DropReason::Malformed);
@@ -422,7 +422,7 @@ fn mesh_packets_that_no_entry_node_makes() {
     );
 }
 
-/// A node has a route to each of its containers, and here no firewall guards it.
+/// A node has a route to each of its containers, and no firewall protects those routes here.
 #[test]
 fn the_nodes_routes_lead_nobody_into_a_network() {
     let mut lab = lab();

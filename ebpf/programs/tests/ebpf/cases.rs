@@ -1,6 +1,4 @@
-//! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the packet's destination and
-//! contents, and any answer or drop reason. One test limits the size of the programs for the kernel's verifier. See `ingress_cases.rs`
-//! for ingress addresses.
+//! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the packet's destination and contents, and any reply or drop reason. One test limits the size of the programs for the kernel's verifier. See `ingress_cases.rs` for floating IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -23,7 +21,7 @@ pub const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 
 const METRICS: u16 = 9100;
 
-/// Where a packet comes in.
+/// The interface on which a packet arrives.
 #[derive(Clone, Copy)]
 enum From {
     Here,
@@ -32,14 +30,14 @@ enum From {
     Host,
 }
 
-/// What is expected of it.
+/// The expected verdict for a packet.
 enum Expect {
     Pass,
     /// Into the veth of a container of this node.
     Container(usize),
     /// Through the tunnel to node 2.
     Tunnel(u32),
-    /// Back out of the interface it came from, by this means.
+    /// Back out of the interface that it came from, with this kind of redirect.
     Back(u32),
     Drop(DropReason),
 }
@@ -49,7 +47,7 @@ struct Case {
     from: From,
     frame: Frame,
     expect: Expect,
-    /// What has to be true of the packet that leaves.
+    /// Checks the outgoing packet.
     out: fn(&Frame),
 }
 
@@ -312,7 +310,7 @@ fn policy() -> Vec<Case> {
     ]
 }
 
-/// Only DNS and the metrics answer at the resolver's address, on every network.
+/// On every network, only DNS and the metrics are reachable at the resolver's address.
 fn resolver() -> Vec<Case> {
     let refused = || Expect::Drop(DropReason::NotForResolver);
     let of = |(from, source)| {
@@ -534,7 +532,7 @@ fn truncated_packets_change_nothing_and_are_counted() {
         let outcome = lab.nodes[0]
             .with(|d| d.test_run(Program::Container, &packet))
             .expect("run");
-        // Fourteen bytes of TCP are enough to translate, the checksum field is not in them.
+        // Fourteen bytes of TCP are enough for the translation, because they do not include the checksum field.
         let refused = matches!(
             outcome.verdict,
             Verdict::Drop(DropReason::Malformed | DropReason::RewriteFailed)
@@ -543,8 +541,7 @@ fn truncated_packets_change_nothing_and_are_counted() {
     }
 }
 
-/// The time to load a program grows with the instructions that the verifier walks through. What helps:
-/// `src/bin/datapath/global.rs`.
+/// A program's load time grows with the number of instructions that the verifier processes. `src/bin/datapath/global.rs` helps to reduce it.
 #[test]
 fn programs_stay_small() {
     let mut lab = lab();
@@ -596,7 +593,7 @@ fn only_the_echo_of_another_node_is_sent_back() {
     assert_eq!(send(|frame| frame.payload[0] = 0).verdict, Verdict::Pass);
 }
 
-/// What nodes say to each other passes; of that, what tries a foreign source address is kept for user space.
+/// Probes between nodes pass. Those that test a foreign source address are also recorded for user space.
 #[test]
 fn what_nodes_say_to_each_other_passes_and_foreign_sources_are_noted() {
     let mut lab = lab();
@@ -610,7 +607,7 @@ fn what_nodes_say_to_each_other_passes_and_foreign_sources_are_noted() {
         (7946, payload(&FOREIGN_MAGIC, length + 1), false),
         (7946, foreign.clone(), true),
     ] {
-        // As the only other node of a swarm does it: with the receiver's own address.
+        // In a swarm of two nodes, the sender uses the receiver's own address as the foreign source.
         let frame = Frame {
             payload,
             source: if is_noted { node_address(1) } else { CLIENT },

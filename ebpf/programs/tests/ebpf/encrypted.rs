@@ -21,7 +21,7 @@ fn application() -> Lab {
     lab
 }
 
-/// Nobody answers, and nobody refuses.
+/// Asserts that a connection gets neither a response nor a reset.
 fn is_silent(lab: &Lab) {
     let error = ask(&lab.containers[0].space, app(11), 80).expect_err("no way");
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
@@ -40,7 +40,7 @@ fn packets_of_an_encrypted_network_know_one_way() {
     is_silent(&lab);
     lab.cut_tunnel(1, false);
     works(&lab);
-    // A peer without a key: nobody knows where to send.
+    // Without the peer's key, the node has no tunnel destination.
     let tunnel = std::mem::take(&mut lab.tables.nodes[1].tunnel);
     lab.sync_one(0);
     is_silent(&lab);

@@ -28,7 +28,7 @@ fn inner(protocol: u8, payload: usize) -> Frame {
     }
 }
 
-/// The verdict on such a frame in a tunnel from `sender` to the first node, and the frame that leaves.
+/// Sends the frame through a tunnel from `sender` to the first node. Returns the verdict and the outgoing frame.
 fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) {
     let [_, a, b, c] = APP.to_be_bytes();
     let outer = Frame {
@@ -75,9 +75,7 @@ fn small_packets_take_the_short_way_and_never_overtake() {
         source_port: 40_001,
         ..small.clone()
     };
-    // A big packet takes the long way. For 20 ms, the small packets of its stream follow it, and those of
-    // other streams do not. A busy machine may pause the test for longer than that, so the test has several
-    // attempts.
+    // A large packet takes the slow path. For 20 ms, the small packets of its stream follow it, and those of other streams do not. A busy machine may pause the test for longer than that, so the test has several attempts.
     let has_followed = (0..100).any(|_| {
         assert_eq!(arrive(&mut lab, peer, &big).0, Verdict::Pass);
         assert_eq!(arrive(&mut lab, peer, &other).0, delivered);
@@ -86,7 +84,7 @@ fn small_packets_take_the_short_way_and_never_overtake() {
     assert!(has_followed, "small packets overtake a big packet");
     sleep(Duration::from_millis(50));
     assert_eq!(arrive(&mut lab, peer, &small).0, delivered);
-    // Datagrams are not put together, whatever their size.
+    // GRO does not merge datagrams, whatever their size.
     assert_eq!(arrive(&mut lab, peer, &inner(UDP, 1000)).0, delivered);
 }
 

@@ -18,16 +18,16 @@ use crate::lab::{CLIENT, Lab, Node, node_address, uplink_mac};
 use crate::packets::{ACK, Frame, SYN, TCP};
 use crate::peers::{APP, INGRESS, ingress, published};
 
-/// Client ports that packets walk through.
+/// The range of client ports that the packets cycle through.
 const PORTS: (u16, u16) = (1024, 65_023);
-/// So many flows are opened before they are established: the half-open ones must find room.
+/// The number of flows that are opened before they are established. They must fit into the table of half-open flows.
 const OPENED: u16 = 4096;
 const RUNS: u32 = 400_000;
 const SMOKE_RUNS: u32 = 100;
 const ROUNDS: usize = 7;
-/// Services beside those that are called.
+/// The numbers of additional services, which get no traffic.
 const SERVICES: [u16; 4] = [10, 100, 1000, 10_000];
-/// Tasks of each.
+/// The number of tasks of each additional service.
 const TASKS: u32 = 4;
 /// Offsets of the ports in a frame.
 const SOURCE_PORT: u32 = 34;
@@ -36,7 +36,7 @@ const DESTINATION_PORT: u32 = 36;
 const HERE: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 10);
 const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 11);
 const FAR: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 12);
-/// Behind them nobody has a virtual address: nothing has to be translated back.
+/// These endpoints belong to no virtual IP, so they need no reverse translation.
 const PLAIN: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 13);
 const PLAIN_FAR: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 14);
 const VIP_HERE: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 2);
@@ -62,21 +62,21 @@ struct Packets {
     program: Program,
     ifindex: u32,
     frame: Frame,
-    /// Where the port that changes stands.
+    /// The offset of the port that varies.
     walk: u32,
-    /// They come from the other node, in this network.
+    /// If set, the packets come from the other node, with this VNI.
     from_node: Option<u32>,
 }
 
-/// What a run of a program takes.
+/// The cost of one run of a program.
 struct Price {
     ns: f64,
-    /// None: this machine does not count them.
+    /// `None` if this machine has no instruction counter.
     instructions: Option<f64>,
 }
 
 impl Price {
-    /// Of one of so many runs.
+    /// Measures `repeat` runs, and returns the cost of one.
     fn of(repeat: u32, run: impl FnOnce() -> Duration) -> Self {
         let mut counter = Builder::new(Hardware::INSTRUCTIONS).include_kernel().build().ok();
         if let Some(counter) = &mut counter {
@@ -99,7 +99,7 @@ impl Price {
     }
 }
 
-/// One node's programs, and the one that repeats them.
+/// One node's programs, and the program that calls them in a loop.
 struct Bench {
     lab: Lab,
     repeat: Ebpf,
@@ -141,7 +141,7 @@ impl Bench {
         array.set(0, value, 0).expect(map);
     }
 
-    /// The mean of so many runs of a program, with ports from one to another.
+    /// Returns the mean cost of `repeat` runs of a program, over a range of ports.
     fn run(&mut self, program: &'static str, packets: &Packets, ports: (u16, u16), repeat: u32) -> Price {
         let bytes = packets.frame.bytes();
         let mut headers = [0_u8; 64];
@@ -171,13 +171,13 @@ impl Bench {
             lab, repeat: object, ..
         } = self;
         let program: &mut SchedClassifier = object.program_mut("repeat").expect("it").try_into().expect("it");
-        // Interfaces are those of the caller's namespace.
+        // Interface indexes refer to the caller's namespace.
         lab.nodes[0]
             .space
             .run(|| Price::of(repeat, || program.test_run(options).expect("a test run").duration))
     }
 
-    /// Each packet is sent on, or the figure is one of something else.
+    /// Also checks that every packet is forwarded. Otherwise, another code path would be measured.
     fn sent(&mut self, packets: &Packets, ports: (u16, u16), repeat: u32) -> Price {
         let counted = |bench: &mut Self| bench.lab.nodes[0].with(|d| d.counters()).expect("counters");
         let before = counted(self);
@@ -200,7 +200,7 @@ impl Bench {
         all.beyond(&own)
     }
 
-    /// Every client port calls a service, whose task answers, and says something more.
+    /// Establishes a flow from every client port: the client calls a service, the task replies, and the client sends once more.
     fn establish(&mut self, call: &Packets, answer: &Packets) {
         let open = Packets {
             frame: Frame {
@@ -219,8 +219,7 @@ impl Bench {
     }
 }
 
-/// One handshake of the client of published ports, from a port that is not measured. New flows by the ten thousand are a flood,
-/// in which strangers would have to send their first packet twice.
+/// Completes one handshake for the client of the published ports, from a port that is not measured. Tens of thousands of new flows count as a flood, in which unknown clients must send their first packet twice.
 fn introduce(bench: &mut Bench, open: &Packets) {
     const PORT: u16 = PORTS.1 + 1;
     let answer = accept(&bench.lab, 80);
@@ -266,8 +265,7 @@ fn programs_of(node: &Node) -> BTreeMap<&'static str, ProgramFd> {
     found
 }
 
-/// What the node knows: two services and three ports that are called, a second node, and so many other services, each with a
-/// virtual address, a published port and tasks on that node.
+/// Builds the node's tables: two services and three ports that get traffic, a second node, and `services` additional services. Each of these has a virtual IP, a published port, and tasks on the second node.
 fn tables(lab: &Lab, services: u16) -> Tables {
     let mut tables = lab.tables_of(0);
     let far = |vni, address| EndpointEntry {
@@ -340,7 +338,7 @@ fn frame(source: Ipv4Addr, destination: Ipv4Addr, destination_port: u16, flags: 
     }
 }
 
-/// All kinds, for the interfaces of this laboratory.
+/// Returns all kinds of packets, for the interfaces of this lab.
 fn kinds(lab: &Lab) -> Vec<Packets> {
     let veth = |container: usize| {
         let local = lab.containers[container].endpoints[0].local;
@@ -383,7 +381,7 @@ fn kinds(lab: &Lab) -> Vec<Packets> {
     ]
 }
 
-/// What the tasks behind the two VIPs answer.
+/// Returns the replies of the tasks behind the two VIPs.
 fn answers(lab: &Lab) -> [Packets; 2] {
     let answer = |task, program, ifindex, from_node| Packets {
         name: "answer",

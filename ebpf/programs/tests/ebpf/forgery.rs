@@ -14,7 +14,7 @@ use crate::peers::*;
 use crate::pressure::{PORT, Pair, all_live};
 
 const LIMIT: u32 = 256;
-/// More flows than any table of half-open ones holds.
+/// More flows than any table of half-open flows holds.
 const MASS: u32 = 4096;
 const TASK_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xff, 0, 0, 0, 0, 0, 10);
 const VIP: u8 = 2;
@@ -51,7 +51,7 @@ fn lab(flows: u32) -> Lab {
     lab
 }
 
-/// What a packet is, beside its addresses.
+/// A packet's contents, apart from its addresses.
 #[derive(Clone, Copy)]
 enum Kind {
     /// Flags, sequence number, acknowledged number.
@@ -112,14 +112,14 @@ impl Forger<'_> {
         self.datapath.test_run(program, &packet).expect("run").verdict
     }
 
-    /// A packet in a client's name. Returns whether it goes to the task.
+    /// Sends a packet with a client's address. Returns whether it reaches the task.
     fn client(&mut self, client: SocketAddr, kind: Kind) -> bool {
         let bytes = frame([2, 0xbb, 0, 0, 0, 1], client, node(client.is_ipv6()), kind);
         let verdict = self.run(Program::Uplink, self.uplink, &bytes);
         matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.veths[0])
     }
 
-    /// The task's answer. Returns whether it goes to the client.
+    /// Sends the task's reply. Returns whether it reaches the client.
     fn task(&mut self, client: SocketAddr, kind: Kind) -> bool {
         let task: IpAddr = match client {
             SocketAddr::V4(_) => ingress(10).into(),
@@ -137,14 +137,14 @@ impl Forger<'_> {
         matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.veths[1])
     }
 
-    /// A client's SYN, which it may have to send twice, and the task's answer.
+    /// Sends a client's SYN, twice if necessary, and the task's SYN-ACK.
     fn begin(&mut self, client: SocketAddr) {
         let syn = Kind::Tcp(SYN, 0, 0);
         assert!(self.client(client, syn) || self.client(client, syn), "{client}");
         assert!(self.task(client, Kind::Tcp(SYN | ACK, FIRST, 1)), "{client}");
     }
 
-    /// The number of established flows, after a collection this much later.
+    /// Runs the garbage collection as if `later` had passed. Returns the number of established flows.
     fn collect(&self, later: Duration) -> u64 {
         let now = Datapath::now().expect("a clock");
         let tables = self.datapath.flow_tables().expect("tables");
@@ -180,7 +180,7 @@ fn node(is_v6: bool) -> SocketAddr {
     }
 }
 
-/// Every other one has IPv6.
+/// Returns the address of a forged client. Every second one is IPv6.
 fn stranger(number: u32) -> SocketAddr {
     if number.is_multiple_of(2) {
         (Ipv4Addr::from(0xc612_0000 + number), 2000).into()
@@ -225,7 +225,7 @@ fn real_resets_end_flows(lab: &mut Lab, listener: &TcpListener) {
     all_live(&mut pairs);
     assert_eq!(forge(lab, |forger| forger.collect(Duration::ZERO)), 2);
     for (mut stream, mut served) in pairs {
-        // Far from the number of the handshake.
+        // This is far from the sequence number of the handshake.
         std::thread::scope(|scope| {
             scope.spawn(|| stream.write_all(&vec![0; 1 << 20]).expect("send"));
             served.read_exact(&mut vec![0; 1 << 20]).expect("receive");
@@ -308,7 +308,7 @@ fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
     assert!(forger.container(last));
 }
 
-/// A resolver or a proxy opens a flow for each question, and the task needs some time for each answer.
+/// A resolver or a proxy opens a flow for each query, and the task needs some time for each response.
 #[test]
 fn answered_udp_flows_give_way_before_those_that_wait() {
     /// An eighth of a table of half-open UDP flows.

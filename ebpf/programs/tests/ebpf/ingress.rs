@@ -1,5 +1,4 @@
-//! Tests real connections to an ingress address while the address moves, its holder dies, or a task's node dies. Also covers direct
-//! replies (mode `dsr`), and an address that several nodes have. See `ingress_cases.rs` for single packets.
+//! Tests real connections to a floating IP while the address moves, its active node dies, or a task's node dies. Also covers direct replies (mode `dsr`), and an address that several nodes have. See `ingress_cases.rs` for single packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
@@ -14,7 +13,7 @@ use crate::peers::*;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 const LEASE: Duration = Duration::from_secs(60);
 
-/// Three nodes; tasks on the first two. Port 8080 says who answers; 9090 is for the test to listen at, in the first task.
+/// Three nodes, with tasks on the first two. Port 8080 responds with the task's name. Port 9090 leads to the first task, where the test listens.
 fn lab() -> Lab {
     let mut lab = Lab::new(3);
     lab.network(INGRESS, "10.255.0.0/24", true);
@@ -74,13 +73,13 @@ fn the_address_answers_where_it_is_held_and_nowhere_else() {
     let mut lab = lab();
     for node in [2, 0, 1] {
         lab.hold(ADDRESS, node, LEASE);
-        // The client asks by ARP.
+        // The client resolves the address by ARP.
         lab.client.ip("neigh flush dev eth0");
         let said = ask(&lab.client, ADDRESS, 8080).expect("held");
         assert!(said.ends_with(&format!(" {CLIENT}")), "{said}");
         assert!(ping(&lab.client, ADDRESS));
     }
-    // The agent is stopped: its lease ends, and nobody else has one.
+    // The agent is stopped: its lease expires, and no other node has one.
     lab.hold(ADDRESS, 1, Duration::ZERO);
     lab.client.ip("neigh flush dev eth0");
     assert!(!ping(&lab.client, ADDRESS));
@@ -100,7 +99,7 @@ fn the_stack_of_the_holder_has_the_other_ports() {
             .starts_with("sshd")
     );
     refused_at_once(&lab.client, ADDRESS, 23);
-    // Sent to a node that does not hold it, though its stack has the address still: nobody but the holder answers ARP.
+    // This packet goes to a passive node whose stack still has the address. Only the active node responds to ARP.
     lab.hold(ADDRESS, 0, LEASE);
     lab.announce(ADDRESS, 2);
     refused_at_once(&lab.client, ADDRESS, 22);
@@ -114,7 +113,7 @@ fn a_connection_outlives_the_node_it_came_in_through() {
     lab.hold(ADDRESS, 2, LEASE);
     let (mut client, mut task) = connect(&lab, ADDRESS);
     send(&mut client, &mut task, b"before");
-    // The holder dies. Another one takes over; the client is silent, and the task goes on sending.
+    // The active node dies, and another takes over. The client is idle, and the task keeps sending.
     lab.kill(2);
     for at in [0, 1] {
         lab.nodes[at].liveness().mark(3, false).expect("mark");
@@ -123,7 +122,7 @@ fn a_connection_outlives_the_node_it_came_in_through() {
     lab.announce(ADDRESS, 1);
     send(&mut task, &mut client, &[7; 100_000]);
     send(&mut client, &mut task, b"after");
-    // And once more, to the task's own node.
+    // The address moves once more, to the task's own node.
     lab.hold(ADDRESS, 0, LEASE);
     lab.announce(ADDRESS, 0);
     send(&mut task, &mut client, b"still");
@@ -136,7 +135,7 @@ fn a_hand_over_loses_nothing_in_either_direction() {
     lab.hold(ADDRESS, 1, LEASE);
     lab.announce(ADDRESS, 1);
     let (mut client, mut task) = connect(&lab, ADDRESS);
-    // The nodes know of the new holder one after the other, and the client last: every step works.
+    // The nodes learn of the new active node one at a time, and the client last. Traffic must flow at every step.
     let until = Datapath::monotonic_ns().expect("a clock") + LEASE.as_nanos() as u64;
     for at in [2, 0, 1] {
         let own = (at == 2).then_some(until);
@@ -167,7 +166,7 @@ fn an_address_that_several_nodes_have_leaves_where_the_task_is() {
     send(&mut client, &mut task, b"before");
     lab.kill(2);
     lab.nodes[0].liveness().mark(3, false).expect("mark");
-    // The client is silent and hears the task all the same.
+    // The client is idle, and still receives the task's data.
     send(&mut task, &mut client, b"leaves here");
     lab.client
         .ip(&format!("route replace {anycast}/32 via {}", node_address(2)));
@@ -189,7 +188,7 @@ fn replies_of_a_dsr_port_pass_no_other_node() {
         send(&mut client, &mut task, b"end");
         after.received - before.received
     };
-    // The holder sees the client's acknowledgements in either case, the data in one only.
+    // The active node sees the client's acknowledgements in both modes, but the data in only one.
     let (mesh, direct) = (packets(0), packets(published::DSR));
     assert!(mesh > direct, "{mesh} packets by the mesh, {direct} directly");
     assert_eq!(lab.nodes[0].drops(DropReason::NoRoute), 0);
@@ -198,7 +197,7 @@ fn replies_of_a_dsr_port_pass_no_other_node() {
 #[test]
 fn flows_of_a_dead_task_end_with_a_reset() {
     let mut lab = lab();
-    // Another task's node lives, and is asked.
+    // Another task's node is alive, and is asked for the flow.
     lab.tables.published[1] = port(9090, 90, &[(10, 1), (11, 2)]);
     Arc::make_mut(&mut lab.tables.published[1].tasks)[1].draining = true;
     lab.sync();
@@ -215,7 +214,7 @@ fn flows_of_a_dead_task_end_with_a_reset() {
     let error = client.read(&mut buffer).expect_err("the task is gone");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     assert_eq!(retransmitted(&client), before, "the first segment got no reset");
-    // New ones go to whoever lives.
+    // New connections go to a live task.
     for _ in 0..8 {
         let said = ask(&lab.client, ADDRESS, 8080).expect("published");
         assert!(said.starts_with("task11"), "{said}");

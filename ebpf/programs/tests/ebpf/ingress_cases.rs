@@ -18,7 +18,7 @@ const DEDICATED: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 201);
 const CLIENT_MAC: [u8; 6] = [2, 9, 9, 9, 9, 9];
 const LEASE: Duration = Duration::from_secs(60);
 
-/// A node that knows of two others; it has the task behind 8080 and behind a port of each mode.
+/// A node that knows two other nodes. It runs the task behind port 8080, and behind one port of each mode.
 fn lab() -> Lab {
     let mut lab = Lab::new(1);
     lab.tables.nodes.extend([2, 3].map(|index| NodeEntry {
@@ -144,7 +144,7 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
     let asked = arp(true, CLIENT, SHARED);
     let announced = arp(true, SHARED, SHARED);
     let drop = Verdict::Drop(DropReason::IngressArp);
-    // Nobody is known; another node holds; this one does; it did.
+    // The cases: no active node is known, another node is active, this node is active, and this node's lease has expired.
     for (node, until, held) in [
         (None, None, false),
         (Some(2), None, false),
@@ -166,7 +166,7 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
         } else {
             assert_eq!(outcome.verdict, drop, "{node:?} {until:?}");
         }
-        // What another node announces is for this node's own neighbour table, unless this one holds.
+        // Another node's announcement goes to this node's neighbour table, unless this node is active.
         let outcome = run(&mut lab, Program::Uplink, &announced);
         assert_eq!(outcome.verdict, if held { drop } else { Verdict::Pass });
     }
@@ -203,7 +203,7 @@ fn every_node_takes_packets_to_it_at_any_time() {
         );
         assert_eq!(echo.destination_mac, CLIENT_MAC);
     }
-    // To a task elsewhere the packet says that the swarm's address was dialed.
+    // A packet to a task on another node records that a floating IP was dialed.
     let outcome = uplink(&mut lab, &client(SHARED, TCP, 8084));
     assert_eq!(outcome.verdict, tunnel(&lab, 2));
     assert_eq!(
@@ -220,7 +220,7 @@ fn what_is_not_published_is_the_holders_stacks() {
         (None, None, false),
         (Some(2), None, false),
         (Some(1), Some(LEASE), true),
-        // The address is on the interface for a while yet.
+        // The address stays on the interface for a while.
         (Some(1), Some(Duration::ZERO), true),
     ] {
         holder(&mut lab, node, until);
@@ -242,7 +242,7 @@ fn what_is_not_published_is_the_holders_stacks() {
             }
         }
     }
-    // A node's own addresses are its stack's, whoever holds what.
+    // A node's own addresses always belong to its stack.
     assert_eq!(
         uplink(&mut lab, &client(node_address(1), TCP, 22)).verdict,
         Verdict::Pass
@@ -296,7 +296,7 @@ fn replies_leave_through_whoever_holds_the_address_now() {
     assert_eq!(seen(Some(1), None), here, "this node's lease is over");
     let verdicts = [seen(Some(2), None), seen(Some(3), None)];
     assert_eq!(verdicts, [tunnel(&lab, 2), tunnel(&lab, 3)]);
-    // The holder is gone and nobody has taken over yet: any node can send with the address.
+    // The active node is gone and none has taken over yet, so any node may send from the address.
     lab.nodes[0].liveness().mark(3, false).expect("mark");
     assert_eq!(run(&mut lab, Program::Container, &answer).verdict, here);
     lab.nodes[0].liveness().mark(3, true).expect("mark");
@@ -304,7 +304,7 @@ fn replies_leave_through_whoever_holds_the_address_now() {
         run(&mut lab, Program::Container, &answer).verdict,
         tunnel(&lab, 3)
     );
-    // The holder is in no table.
+    // The active node is in no table.
     holder(&mut lab, Some(9), None);
     assert_eq!(run(&mut lab, Program::Container, &answer).verdict, here);
 }
@@ -360,7 +360,7 @@ fn direct_replies_leave_by_the_route() {
     assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
     let left = Frame::read(&outcome.bytes);
     assert_eq!((left.source, left.source_port), (SHARED, 8081));
-    // Without a route it goes the usual way.
+    // Without a route, the reply takes the usual path.
     lab.nodes[0].space.ip("route add blackhole 192.0.2.100/32");
     let outcome = run(&mut lab, Program::Container, &reply(40_000).bytes());
     assert_eq!(outcome.verdict, tunnel(&lab, 2));
@@ -410,7 +410,7 @@ fn a_flow_nobody_knows_is_reset() {
         assert_eq!(outcome.verdict, Verdict::Drop(reason));
         assert_eq!(Frame::read(&outcome.bytes).flags & RST, RST);
     }
-    // A node that left the tables takes its mark along; one that the tables do not know yet keeps it.
+    // A node that leaves the tables loses its dead mark. A node that is not in the tables yet keeps its mark.
     lab.nodes[0].liveness().mark(9, false).expect("mark");
     lab.tables.nodes.retain(|node| node.index != 2);
     lab.sync();
@@ -436,7 +436,7 @@ fn a_task_sees_another_port_where_it_could_not_tell_two_flows_apart() {
         u16::from_be(snat_port(40_000_u16.to_be(), dialed_be, 8081_u16.to_be(), number))
     };
     assert_eq!((seen.source, seen.source_port), (CLIENT, stand_in(0)));
-    // Each reply goes to the port that the client has, from what it dialed there.
+    // Each reply goes to the client's real port, from the port that the client dialed.
     for (port, dialed) in [(40_000, 8080), (stand_in(0), 8081)] {
         let left = Frame::read(&run(&mut lab, Program::Container, &reply(port).bytes()).bytes);
         assert_eq!(

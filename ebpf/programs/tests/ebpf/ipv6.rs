@@ -21,7 +21,7 @@ fn ingress_v6(last: u16) -> Ipv6Addr {
     Ipv6Addr::new(0xfd00, 0xff, 0, 0, 0, 0, 0, last)
 }
 
-/// A client and a task on the first node, a task on the second; VIP 2 leads to both, VIP 3 to nobody.
+/// The first node has a client and a task, and the second node has a task. VIP 2 leads to both tasks, and VIP 3 to none.
 fn application() -> Lab {
     let mut lab = Lab::new(2);
     lab.network(APP, "10.0.1.0/24", false);
@@ -106,7 +106,7 @@ fn containers_reach_each_other() {
     for (at, last) in [(1, 11), (2, 12)] {
         let said = ask(client, app_v6(last), 80).expect("the task");
         assert_eq!(said, format!("task{at} fd00:1::a"));
-        // IPv4 goes on beside it.
+        // IPv4 keeps working.
         let said = ask(client, app(last as u8), 80).expect("the task by IPv4");
         assert_eq!(said, format!("task{at} 10.0.1.10"));
         push(client, app_v6(last), 90).expect("much data");
@@ -125,7 +125,7 @@ fn containers_reach_each_other() {
     }
 }
 
-/// Each socket has a flow label by chance, in the byte where IPv4 has its word on congestion.
+/// Each socket has a random flow label, which overlaps the byte where IPv4 has its ECN bits.
 #[test]
 fn every_datagram_arrives_whatever_its_flow_label() {
     let lab = application();
@@ -155,7 +155,7 @@ fn a_vip_reaches_all_tasks_and_answers_for_none() {
         push(client, app_v6(2), 90).expect("much data");
     }
     assert!(ping_v6(client, app_v6(2)), "the VIP answers echo requests");
-    // A port nobody listens on is the task's own refusal, translated back.
+    // If nothing listens on the port, the task's own rejection is translated back.
     refused_at_once(client, app_v6(2), 81);
     refused_at_once(client, app_v6(3), 80);
     // A task that calls itself.
@@ -206,7 +206,7 @@ fn who_claims_to_be_a_router_or_somebody_else_is_silenced() {
     let advertisement = [134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
     let mut redirect = vec![137, 0, 0, 0, 0, 0, 0, 0];
     redirect.extend([app_v6(1).octets(), app_v6(66).octets()].concat());
-    // "fd00:1::b is at my place."
+    // A forged advertisement for fd00:1::b.
     let mut claim = vec![136, 0, 0, 0, 0x20, 0, 0, 0];
     claim.extend(app_v6(11).octets());
     claim.extend([2, 1, 2, 0x42, 10, 0, 1, 10]);
@@ -216,7 +216,7 @@ fn who_claims_to_be_a_router_or_somebody_else_is_silenced() {
     }
     space.ip("address add fd00:1::99/64 dev eth0 nodad");
     let sent = space.run(|| UdpSocket::bind("[fd00:1::99]:0")?.send_to(b"x", (app_v6(12), 80)));
-    // The question for the neighbour is as forged as the packet would be.
+    // The neighbour solicitation has the same forged source as the packet would have.
     sent.expect("send");
     std::thread::sleep(Duration::from_millis(200));
     assert_eq!(lab.nodes[0].drops(DropReason::RouterClaim), 2);
@@ -292,12 +292,12 @@ fn a_published_port_answers_on_every_node_with_the_client_kept() {
         }
         refused_at_once(&lab.client, address, 8081);
         for length in [5, 5, 3000, 3000] {
-            // The first large one may only teach the client what fits: nobody on the way makes fragments of IPv6.
+            // The first large datagram may only teach the client the path MTU, because IPv6 routers do not fragment.
             let echoed = exchange(&lab.client, address, 5353, length);
             let echoed = echoed.or_else(|_| exchange(&lab.client, address, 5353, length));
             assert_eq!(echoed.expect("published"), length);
         }
-        // The node's own stack has the rest.
+        // All other ports go to the node's own stack.
         assert!(ping_v6(&lab.client, address));
     }
 }

@@ -39,10 +39,10 @@ fn the_same_build_loads_nothing() {
     for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
         assert_eq!(restart(&mut lab, |_| {}), 0);
-        // A kept program can be attached to a new interface.
+        // A reused program can be attached to a new interface.
         lab.container(0, &[(APP, app(11))]);
         assert_eq!(lab.sync()[0].attached.len(), 1);
-        // The programs for IPv6 come later, and are kept with the others.
+        // The IPv6 programs are loaded later, and are reused like the others.
         lab.network(APP, "fd00:3::/64", false);
         assert_eq!(restart(&mut lab, |_| {}), 3);
         assert_eq!(restart(&mut lab, |_| {}), 0);

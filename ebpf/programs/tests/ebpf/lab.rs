@@ -16,7 +16,7 @@ use crate::space::Space;
 
 pub const MESH: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
-/// Number of the next laboratory of this process.
+/// The number of the next lab in this process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// A node with its data plane.
@@ -29,7 +29,7 @@ pub struct Node {
     pub uplink: u32,
     pub hook: Hook,
     pub build: Build,
-    /// Where the socket of its encrypted networks is, if it has one.
+    /// The namespace of its socket for encrypted networks, if it has one.
     #[expect(dead_code, reason = "the namespace ends with it")]
     tunnel: Option<Space>,
 }
@@ -54,12 +54,12 @@ impl Node {
         self.space.run(|| action(datapath))
     }
 
-    /// What a node's probes write.
+    /// Returns the liveness maps, which the node's probes write.
     pub fn liveness(&mut self) -> Liveness {
         self.with(|d| d.liveness()).expect("pinned maps")
     }
 
-    /// What is loaded of its data plane, known by the flows it uses: others on this machine may have the same names.
+    /// Returns the node's loaded programs. They are recognized by their flow maps, because other programs on this machine may have the same names.
     pub fn programs(&self) -> Vec<ProgramInfo> {
         let pins = self.config.pin_dir.join(format!("v{}", self.build.layout));
         let flows = MapInfo::from_pin(pins.join("FLOWS")).expect("a pinned map").id();
@@ -67,7 +67,7 @@ impl Node {
             let maps = program.map_ids().ok().flatten();
             maps.is_some_and(|maps| maps.contains(&flows))
         };
-        // Programs of others may go while they are listed.
+        // Other programs may be unloaded while they are listed.
         loaded_programs().flatten().filter(uses_them).collect()
     }
 
@@ -122,7 +122,7 @@ pub struct Lab {
     next_container: u32,
 }
 
-/// What a tunnelled packet of IPv4 has around it, in bytes.
+/// The encapsulation overhead of a tunnelled IPv4 packet, in bytes.
 pub const OUTER_HEADERS: u32 = 50;
 pub const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100);
@@ -133,7 +133,7 @@ impl Lab {
         Self::at(count, kernel_hook())
     }
 
-    /// The same with programs attached in this way.
+    /// Like [`Self::new`], with the programs attached at this kind of hook.
     pub fn at(count: u32, hook: Hook) -> Self {
         Self::build(count, count, hook, 8192, false)
     }
@@ -148,7 +148,7 @@ impl Lab {
         Self::build(1, 1, kernel_hook(), max_flows, false)
     }
 
-    /// Nodes with a way of their own for encrypted networks. Nothing is encrypted on it here.
+    /// Nodes with a separate tunnel for encrypted networks. The tunnel does not really encrypt here.
     pub fn tunnelled(count: u32) -> Self {
         Self::build(count, count, kernel_hook(), 8192, true)
     }
@@ -245,7 +245,7 @@ impl Lab {
         }
     }
 
-    /// The VXLAN device whose socket is in a namespace that has one interface, on the same wire.
+    /// Creates the VXLAN device whose socket is in a separate namespace. That namespace has one interface, on the same switch.
     fn tunnel(&self, space: &Space, index: u32) -> Space {
         let inside = Space::new(format!("{}-x{index}", self.prefix));
         plug(&self.wire, &inside, &format!("x{index}"), tunnel_address(index));
@@ -255,7 +255,7 @@ impl Lab {
         inside
     }
 
-    /// Another network card for a node (counted from 0), and a cable that carries as much.
+    /// Sets the MTU of a node's uplink and of its switch port. Nodes are counted from 0.
     pub fn set_underlay(&self, node: usize, mtu: u32) {
         let node = &self.nodes[node];
         self.wire.ip(&format!("link set p{} mtu {mtu}", node.index));
@@ -264,7 +264,7 @@ impl Lab {
             .ip(&format!("link set skep-vxlan mtu {}", mtu - OUTER_HEADERS));
     }
 
-    /// Cuts a node's (counted from 0) way for encrypted networks, or heals it.
+    /// Cuts or restores a node's tunnel for encrypted networks. Nodes are counted from 0.
     pub fn cut_tunnel(&self, node: usize, cut: bool) {
         let state = if cut { "down" } else { "up" };
         self.wire
@@ -307,7 +307,7 @@ impl Lab {
         self.containers.len() - 1
     }
 
-    /// Nodes and client are on one IPv6 network.
+    /// Puts the nodes and the client on one IPv6 network.
     pub fn speak_ipv6(&mut self) {
         self.has_ipv6 = true;
         self.client.give_ipv6("eth0", CLIENT_V6);
@@ -345,8 +345,7 @@ impl Lab {
         });
     }
 
-    /// The tables as a node sees them: endpoints of others have no interface here, and networks without an endpoint here are
-    /// not known.
+    /// Returns the tables as a node sees them. Remote endpoints have no interface, and networks without a local endpoint are left out.
     pub fn tables_of(&self, node: usize) -> Tables {
         let node = &self.nodes[node];
         let mut tables = self.tables.clone();
@@ -377,7 +376,7 @@ impl Lab {
         tables
     }
 
-    /// An address of the swarm that every node could hold.
+    /// Adds a floating IP that any node can hold.
     pub fn ingress(&mut self, address: Ipv4Addr, dedicated: bool) {
         self.tables.ingress.push(IngressEntry {
             address: IpAddr::V4(address),
@@ -386,7 +385,7 @@ impl Lab {
         });
     }
 
-    /// All nodes are told that this one (counted from 0) holds an address for so long.
+    /// Tells all nodes that `node` (counted from 0) holds the address for the time `lease`.
     pub fn hold(&mut self, address: Ipv4Addr, node: usize, lease: Duration) {
         let until = Datapath::monotonic_ns().expect("a clock") + lease.as_nanos() as u64;
         let holder = self.nodes[node].index;
@@ -399,7 +398,7 @@ impl Lab {
         }
     }
 
-    /// What an announcement does: the client sends packets for the address to this node from now on.
+    /// Has the effect of a gratuitous ARP: the client now sends packets for the address to this node.
     pub fn announce(&self, address: Ipv4Addr, node: usize) {
         let mac = mac(uplink_mac(self.nodes[node].index));
         self.client
@@ -412,13 +411,13 @@ impl Lab {
             .ip(&format!("link set p{} down", self.nodes[node].index));
     }
 
-    /// Tells one node (counted from 0).
+    /// Writes the tables to one node (counted from 0).
     pub fn sync_one(&mut self, node: usize) {
         let tables = self.tables_of(node);
         self.nodes[node].with(|d| d.sync(&tables)).expect("sync");
     }
 
-    /// Tells every node that has a data plane.
+    /// Writes the tables to every node that has a data plane.
     pub fn sync(&mut self) -> Vec<SyncReport> {
         let is_open = |at: &usize| self.nodes[*at].datapath.is_some();
         let open: Vec<usize> = (0..self.nodes.len()).filter(is_open).collect();
@@ -433,7 +432,7 @@ impl Lab {
     }
 }
 
-/// A cable has no firewall. Where Docker has loaded br_netfilter, a bridge has one by itself.
+/// Disables bridge netfilter, which is on where Docker has loaded br_netfilter. A real cable has no firewall.
 fn leave_frames_alone() {
     let settings = std::fs::read_dir("/proc/sys/net/bridge").into_iter().flatten();
     for setting in settings.flatten() {

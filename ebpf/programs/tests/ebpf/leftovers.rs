@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Once;
 
-/// Names carry the process that made them: `skep-ebpf-PID-...`.
+/// Names contain the id of the process that created them: `skep-ebpf-PID-...`.
 pub const PREFIX: &str = "skep-ebpf-";
 
-/// Removes it, once in each run.
+/// Removes what dead processes have left. Runs once in each process.
 pub fn sweep() {
     static SWEEP: Once = Once::new();
     SWEEP.call_once(|| {
@@ -22,7 +22,7 @@ pub fn sweep() {
         for name in of_the_dead("/run") {
             println!("removing /run/{name} of a dead run");
             let path = Path::new("/run").join(name);
-            // It may have died before the mount, or after the unmount.
+            // The process may have died before the mount, or after the unmount.
             let unmounted = nix::mount::umount(&path);
             std::fs::remove_dir(&path).unwrap_or_else(|error| panic!("{path:?}: {error}, {unmounted:?}"));
         }

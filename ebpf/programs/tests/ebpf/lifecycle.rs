@@ -56,7 +56,7 @@ fn read<K: aya::Pod + Ord, V: aya::Pod>(node: &Node, name: &str) -> BTreeMap<K, 
     map.iter().collect::<Result<_, _>>().expect("read")
 }
 
-/// Names of our programs on an interface's ingress, as another tool sees them.
+/// Counts our programs on an interface's ingress, as another tool sees them.
 fn seen_by_others(space: &Space, interface: &str, hook: Hook) -> usize {
     match hook {
         Hook::Tcx => {
@@ -79,7 +79,7 @@ fn seen_by_others(space: &Space, interface: &str, hook: Hook) -> usize {
     }
 }
 
-/// Waits until others see this many of our programs: the kernel ends an unpinned link in a work queue.
+/// Waits until `count` of our programs are attached. The kernel releases an unpinned link in a work queue.
 fn ends_with(space: &Space, interface: &str, hook: Hook, count: usize) {
     for _ in 0..100 {
         if seen_by_others(space, interface, hook) == count {
@@ -122,7 +122,7 @@ fn whole_life(hook: Hook) {
     );
     carries_traffic(&lab);
 
-    // One port that this version cannot serve takes nothing away from the others.
+    // One port that this version cannot serve does not affect the others.
     lab.tables.published.push(PublishedEntry {
         algorithm: rows::ALGORITHM + 1,
         ..published(9090, [(address(3), 1)])
@@ -150,7 +150,7 @@ fn whole_life(hook: Hook) {
     }
 }
 
-/// From outside to a published port, and from one container to the other.
+/// Checks traffic from outside to a published port, and from one container to the other.
 fn carries_traffic(lab: &Lab) {
     let listener = lab.containers[0]
         .space
@@ -174,7 +174,7 @@ fn carries_traffic(lab: &Lab) {
     }
 }
 
-/// An agent ends, an interface goes and its number comes back as somebody else's, another agent starts.
+/// An agent stops, an interface is deleted and its index is reused by a foreign interface, and a new agent starts.
 fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
     let before: BTreeMap<PublishedKey, PublishedValue> = read(&lab.nodes[0], "PUBLISHED");
     assert_eq!(before.len(), 1);
@@ -214,7 +214,7 @@ fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
     );
 }
 
-/// An agent with another layout of maps starts: programs of the old one go when the new ones know everything.
+/// An agent with another map layout starts. The old programs are removed once the new tables are complete.
 fn another_layout(lab: &mut Lab, hook: Hook) {
     let older = pin_dir(&lab.nodes[0]);
     drop(lab.nodes[0].datapath.take());

@@ -19,7 +19,7 @@ const UNSPEC: i32 = -1;
 const SHOT: i32 = 2;
 const REDIRECT: i32 = 7;
 
-/// Numbers that follow from a seed.
+/// A seeded random number generator.
 struct Chance(u64);
 
 impl Chance {
@@ -65,7 +65,7 @@ const PORTS: [u16; 12] = [
     80, 53, 8080, 8081, 8082, 5353, 2377, 7946, 4789, 40_000, 40_001, 0,
 ];
 
-/// Where packets of a program come in, who sends there, and to whom mostly.
+/// A program's entry point: where its packets arrive, their sender, and their usual destination.
 struct Entry {
     program: Program,
     ifindex: u32,
@@ -96,7 +96,7 @@ fn frame(chance: &mut Chance, entry: &Entry) -> Vec<u8> {
     if protocol == ICMP {
         frame.source_port = chance.of(&[8, 0, 3, 3, 3, 11, 12, 5]);
         frame.destination_port = chance.of(&[0, 3, 4]);
-        // About a packet that came from there.
+        // The error is about a packet that came from there.
         let cause = Frame {
             protocol: chance.of(&[TCP, UDP, ICMP]),
             source: frame.destination,
@@ -109,7 +109,7 @@ fn frame(chance: &mut Chance, entry: &Entry) -> Vec<u8> {
         frame.payload = cause.bytes()[14..].to_vec();
     }
     let mut bytes = frame.bytes();
-    // What is wrong in one way meets what is wrong in another.
+    // Defects are combined.
     for _ in 0..chance.of(&[0, 1, 1, 2]) {
         spoil(chance, &mut bytes);
     }
@@ -138,7 +138,7 @@ fn spoil(chance: &mut Chance, bytes: &mut Vec<u8>) {
         5 => bytes.truncate(34 + chance.below(bytes.len() - 33)),
         _ => {}
     }
-    // A whole IPv6 header, likewise, where it is said to be one.
+    // The same holds for the IPv6 header, if the frame claims to have one.
     if bytes[12..14] == [0x86, 0xdd] && bytes.len() < 54 {
         bytes.resize(54, 0);
     }
@@ -157,7 +157,7 @@ fn packets_of_all_shapes_are_decided_as_the_reference_says() {
     });
     let each = number("SKEP_PACKETS").unwrap_or(700_000);
     println!("repeat it by SKEP_PACKET_SEED={seed} SKEP_PACKETS={each}");
-    // Half of them on a node of their own, at the same time.
+    // Half of the packets run in parallel on a second node.
     let (mut seen, others) = std::thread::scope(|scope| {
         let others = scope.spawn(|| decide(mix(seed), each / 2));
         let seen = decide(seed, each - each / 2);
@@ -170,7 +170,7 @@ fn packets_of_all_shapes_are_decided_as_the_reference_says() {
     assert!(seen.len() > 20, "too few kinds of verdicts: {seen:?}");
 }
 
-/// So many packets for each program; how often each kind of verdict came.
+/// Sends `each` packets through each program. Returns the count of each kind of verdict.
 fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
     let mut lab = lab();
     let mut reference = Reference::new(&lab);
@@ -218,7 +218,7 @@ fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters");
     lab.nodes[0].with(|datapath| {
         for number in 0..each {
-            // In turn, so that flows meet both of their directions.
+            // The programs alternate, so that flows see both directions.
             for entries in programs {
                 let entry = &entries[chance.below(entries.len())];
                 let bytes = frame(&mut chance, entry);
@@ -245,7 +245,7 @@ fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
     seen
 }
 
-/// What a verdict is, without where to: of a redirection how, of a drop why.
+/// A verdict without its destination: the kind of a redirect, or the reason of a drop.
 type Kind = (&'static str, Option<u32>, Option<DropReason>);
 
 fn kind(verdict: Verdict) -> Kind {
@@ -276,12 +276,12 @@ fn allowed(reference: &mut Reference, entry: &Entry, bytes: &[u8], segment_size:
     }
 }
 
-/// What the program returned goes with the verdict that it noted.
+/// Returns whether the program's return code matches the verdict that it recorded.
 fn fits(outcome: &TestOutcome) -> bool {
     match outcome.verdict {
         Verdict::Pass => outcome.action == UNSPEC,
         Verdict::Redirect { .. } => outcome.action == REDIRECT,
-        // Some are answered.
+        // Some drops get a reply.
         Verdict::Drop(_) => [SHOT, REDIRECT].contains(&outcome.action),
     }
 }

@@ -17,7 +17,7 @@ use crate::peers::*;
 
 const FIRST: u16 = 20_000;
 const PORTS: u16 = 10_000;
-/// Tasks are on so many other nodes, so a packet's next node tells which task was chosen.
+/// The tasks are on this many other nodes, so a packet's next node shows which task was chosen.
 const NODES: u32 = 9;
 /// The source port of these tests, unless they try many.
 const SOURCE: u16 = 40_000;
@@ -90,7 +90,7 @@ fn pinned(lab: &Lab, map: &str) -> MapData {
     MapData::from_pin(pin).expect("pinned")
 }
 
-/// Bytes of all maps of published ports, by the kernel's own account.
+/// Returns the size of all maps of published ports in bytes, as the kernel reports it.
 fn memory(lab: &Lab) -> u64 {
     let of = |name| {
         let map = pinned(lab, name);
@@ -215,7 +215,7 @@ fn computed_rows_are_those_of_tables(lab: &mut Lab) {
     }
 }
 
-/// The lists nearly fill their array, so a new list has no room beside the old one.
+/// The lists nearly fill their array, so a new list does not fit beside the old one.
 fn an_update_in_a_full_table_keeps_no_task_that_is_gone(lab: &mut Lab) {
     let on = |node: u32, port: u16, tasks: u32| {
         let first = 0x0a00_0000 + (u32::from(port) << 16);

@@ -116,7 +116,7 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
         let said = ask(&lab.client, node_address(3), 8080).expect("published");
         assert!(said.starts_with("task10"), "{said}");
     }
-    // Another agent takes over: programs are replaced, maps and flows stay. One of another version was here once.
+    // A new agent takes over: programs are replaced, but maps and flows stay. An agent of another version ran here before.
     for node in &mut lab.nodes {
         drop(node.datapath.take());
         std::fs::create_dir_all(node.config.pin_dir.join("v0/filter_from_uplink_9")).expect("leftovers");
@@ -203,7 +203,7 @@ fn a_flow_older_than_the_table_finds_its_task() {
         }
     };
     check(&mut streams);
-    // Their task drains: they go on, new ones go elsewhere.
+    // Their task drains. Open connections continue, and new ones go to other tasks.
     let mut draining = web(&[(10, 1), (11, 2), (12, 3)]);
     Arc::make_mut(&mut draining.tasks)[0].draining = true;
     lab.tables.published.pop();
@@ -280,7 +280,7 @@ fn a_published_udp_port_answers_from_the_dialed_address() {
             assert_eq!(send(node, 5353, b"hello").expect("echo"), 5);
             assert_eq!(send(node, 5353, &[3; 1900]).expect("echo in fragments"), 1900);
         }
-        // The task's own refusal (its kernel sends a few a second), and that of a port without a task.
+        // The task's own ICMP rejection (its kernel sends only a few per second), and the rejection for a port without a task.
         for port in [5354, 5355] {
             let error = send(node, port, b"x").expect_err("nobody listens");
             assert_eq!(

@@ -40,7 +40,7 @@ fn publish(lab: &mut Lab, tasks: u8) {
     ];
 }
 
-/// Says whom it sees, then echoes lines; datagrams are answered with whom it sees.
+/// Starts a server that sends the client address that it sees, and then echoes lines. Each datagram gets that address as its reply.
 fn echo(space: &crate::space::Space) {
     let (listener, socket) = space.run(|| {
         let any = (Ipv4Addr::UNSPECIFIED, 80);
@@ -78,7 +78,7 @@ struct Session {
     stream: BufReader<TcpStream>,
     port: u16,
     node: u32,
-    /// Whom the task sees.
+    /// The client address that the task sees.
     seen: SocketAddr,
 }
 
@@ -135,11 +135,11 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
     seen.sort_unstable();
     seen.dedup();
     assert_eq!(seen.len(), sessions.len());
-    // Rows have other first ranks now, on other nodes, and the flows are found all the same.
+    // The rows now rank tasks on other nodes first, and the flows are still found.
     publish(&mut lab, 3);
     lab.sync();
     all_go_on(&mut sessions, "the service was scaled");
-    // A new agent, and one whose maps are others.
+    // A new agent, and then an agent with new maps.
     for layout in [0, 1] {
         for node in &mut lab.nodes {
             drop(node.datapath.take());
@@ -155,7 +155,7 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
     assert_eq!(lab.nodes[0].drops(DropReason::FlowCollision), 0);
 }
 
-/// The task closes first, so it is the one that waits for last packets, and takes what looks like the same connection for one.
+/// The task closes first, so its socket is in TIME_WAIT. It would mistake a new connection with the same tuple for the old one.
 #[test]
 fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
     let mut lab = lab();
@@ -201,7 +201,7 @@ fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
     assert_eq!(seen.len(), 3, "{seen:?}");
 }
 
-/// The task's refusal names the port that it saw, and has to reach the socket that has another.
+/// The task's ICMP rejection names the translated port, and must reach the socket that has the original port.
 #[test]
 fn refusals_reach_the_socket_whose_port_the_task_does_not_see() {
     let lab = lab();

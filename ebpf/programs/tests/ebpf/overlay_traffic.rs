@@ -10,7 +10,7 @@ use skep_ebpf_loader::*;
 use crate::lab::Lab;
 use crate::peers::*;
 
-/// Two nodes' worth of an application network: a client on node 0 and tasks on nodes 0 and 1.
+/// An application network on two nodes: a client on node 0, and tasks on nodes 0 and 1.
 fn application() -> Lab {
     let mut lab = Lab::new(2);
     lab.network(APP, "10.0.1.0/24", false);
@@ -87,7 +87,7 @@ fn subnets_of_a_network_reach_each_other() {
             );
         }
     }
-    // What nobody has is no address outside, either.
+    // An unassigned address of the subnet is not routed to the outside either.
     assert!(ask(&lab.containers[0].space, other(99), 80).is_err());
 }
 
@@ -106,7 +106,7 @@ fn a_vip_reaches_all_tasks_and_answers_for_none() {
     );
     assert!(ping(client, app(2)), "the VIP answers echo requests");
     assert!(ping(client, app(12)), "so does a task on another node");
-    // A port nobody listens on is the task's own refusal, translated back.
+    // If nothing listens on the port, the task's own rejection is translated back.
     refused_at_once(client, app(2), 81);
     refused_at_once(client, app(3), 80);
     assert!(lab.nodes[0].drops(DropReason::NoBackend) > 0);
@@ -179,7 +179,7 @@ fn a_task_reaches_itself_by_its_own_vip() {
     );
 }
 
-/// The task sees the same four numbers in both cases, and so does the flow table.
+/// The task sees the same 4-tuple in both cases, and so does the flow table.
 #[test]
 fn a_client_calls_a_task_itself_from_the_port_it_called_the_vip_from() {
     let lab = application();
@@ -298,7 +298,7 @@ fn much_data_arrives_whatever_the_containers_think_of_the_mtu() {
 fn much_data_arrives_where_network_cards_cut_nothing() {
     let lab = application();
     count(&lab.containers[2].space, 80);
-    // Smaller than any bundle: the kernel cuts those itself, behind our headers.
+    // This is smaller than any GSO packet, so the kernel segments these packets itself, after our encapsulation.
     lab.nodes[0].space.ip("link set eth0 gso_max_size 2048");
     push(&lab.containers[0].space, app(12), 80).expect("other node");
 }

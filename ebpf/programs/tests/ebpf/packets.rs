@@ -10,7 +10,7 @@ pub const SYN: u8 = 2;
 pub const RST: u8 = 4;
 pub const ACK: u8 = 16;
 
-/// What a frame is about; the same for building and reading.
+/// The fields of a frame, for both building and parsing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     pub source_mac: [u8; 6],
@@ -18,9 +18,9 @@ pub struct Frame {
     pub protocol: u8,
     pub source: Ipv4Addr,
     pub destination: Ipv4Addr,
-    /// Of ICMP: the type.
+    /// For ICMP, the type.
     pub source_port: u16,
-    /// Of ICMP: the code.
+    /// For ICMP, the code.
     pub destination_port: u16,
     pub flags: u8,
     pub dont_fragment: bool,
@@ -41,7 +41,7 @@ fn folded(mut sum: u32) -> u16 {
     sum as u16
 }
 
-/// An ICMP message: unreachable, with this code and MTU, about the beginning of a packet.
+/// Builds an ICMP "destination unreachable" message with this code and MTU, which quotes the start of `cause`.
 pub fn icmp_error(code: u8, mtu: u16, cause: &[u8]) -> Vec<u8> {
     let mut message = vec![3, code, 0, 0, 0, 0, 0, 0];
     message[6..8].copy_from_slice(&mtu.to_be_bytes());

@@ -1,5 +1,4 @@
-//! Tests the ports that the node's firewall passes on to other hosts during a move from Docker Swarm. A server on the node stands for
-//! the firewall.
+//! Tests the ports that the node's firewall forwards to other hosts during a migration from Docker Swarm. A server on the node stands in for the firewall.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

@@ -16,8 +16,7 @@ use crate::space::Space;
 
 const PORT: u16 = 5353;
 
-/// Three nodes; a task on the first and two on the second, that of the published port on the first. Containers think they have an
-/// Ethernet.
+/// Three nodes. The first has one task, which serves the published port, and the second has two. Containers have the MTU of Ethernet.
 fn lab() -> Lab {
     let mut lab = Lab::new(3);
     lab.network(APP, "10.0.1.0/24", false);
@@ -43,7 +42,7 @@ fn lab() -> Lab {
     lab
 }
 
-/// What the kernel thinks fits on the way to a socket's peer.
+/// Returns the kernel's path MTU to a socket's peer.
 fn path_mtu(socket: &UdpSocket) -> i32 {
     let (mut mtu, mut length): (libc::c_int, libc::socklen_t) = (0, size_of::<libc::c_int>() as u32);
     // SAFETY: getsockopt writes one int.
@@ -60,7 +59,7 @@ fn path_mtu(socket: &UdpSocket) -> i32 {
     mtu
 }
 
-/// What a socket has learned after a while in which it may have been told.
+/// Waits briefly for the path MTU to change from `before`, and returns it.
 fn learned(socket: &UdpSocket, before: i32) -> i32 {
     for _ in 0..50 {
         if path_mtu(socket) != before {
@@ -71,12 +70,12 @@ fn learned(socket: &UdpSocket, before: i32) -> i32 {
     path_mtu(socket)
 }
 
-/// What fits, to one that sends as much as its own interface takes: 1500 bytes.
+/// Returns the path MTU that a sender learns if it sends 1500 bytes, its own interface's MTU.
 fn told(space: &Space, to: Ipv4Addr, port: u16) -> i32 {
     told_at(space, to, port, 1500)
 }
 
-/// The same of an interface that takes so much.
+/// The same, for a sender whose interface has the MTU `own`.
 fn told_at(space: &Space, to: Ipv4Addr, port: u16, own: i32) -> i32 {
     space.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
@@ -111,13 +110,13 @@ fn senders_are_told_what_fits() {
         1500,
         "where nothing is in the way"
     );
-    // The underlay of the other end carries less.
+    // The other node's underlay has a smaller MTU.
     lab.tables.nodes[1].mtu = 1230;
     lab.sync();
     assert_eq!(told(&lab.containers[0].space, app(12), 53), 1230);
 }
 
-/// A router between a client and the node it called tells that node; the task is the one to know.
+/// A router between a client and the entry node sends its ICMP error to that node. The error must reach the task.
 #[test]
 fn a_task_is_told_what_fits_to_its_client() {
     let lab = lab();
@@ -131,7 +130,7 @@ fn a_task_is_told_what_fits_to_its_client() {
         let answers = task.try_clone().expect("clone");
         answers.connect(peer).expect("connect");
         let before = path_mtu(&answers);
-        // What the router saw of the task's answer.
+        // The part of the task's reply that the router quotes.
         let answer = Frame {
             source_mac: [0; 6],
             destination_mac: [0; 6],
@@ -159,7 +158,7 @@ fn a_task_is_told_what_fits_to_its_client() {
         assert_eq!(learned(&answers, before), i32::from(fits), "by node {entry}");
         let error = task.take_error().expect("ask").expect("the socket was told, too");
         assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));
-        // Any client may ask again.
+        // Any client may send again.
         // SAFETY: an address of family AF_UNSPEC ends the association (connect(2)).
         let result = unsafe {
             let nobody: libc::sockaddr = std::mem::zeroed();
@@ -169,7 +168,7 @@ fn a_task_is_told_what_fits_to_its_client() {
     }
 }
 
-/// Jumbo frames, the least that IPv6 lives on, and one beside the other.
+/// Covers jumbo frames, the minimum MTU of IPv6, and a mix of the two.
 #[test]
 fn underlays_carry_what_fits_whatever_their_size() {
     for underlays in [[9000, 9000], [1280, 1280], [9000, 1280]] {
@@ -187,7 +186,7 @@ fn underlays_carry_what_fits_whatever_their_size() {
             let outside = &lab.nodes[node].space;
             outside.ip(&format!("link set v{}x0 {mtu}", container + 1));
         }
-        // Each node's agent counts with its own underlay and the other's.
+        // Each node's agent takes both its own and the other node's underlay into account.
         for node in [0, 1] {
             lab.tables.networks[0].mtu = fits[node];
             lab.tables.nodes[node].mtu = fits[node];

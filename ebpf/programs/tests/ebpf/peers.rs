@@ -50,7 +50,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
     }
 }
 
-/// A TCP server in a namespace: says its own name and whom it sees.
+/// Starts a TCP server in a namespace. It responds with its own name and the client address that it sees.
 pub fn serve(space: &Space, port: u16, name: &str) {
     let listener = space
         .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))
@@ -61,7 +61,7 @@ pub fn serve(space: &Space, port: u16, name: &str) {
             let Ok(mut stream) = stream else { return };
             let peer = stream.peer_addr().map(|a| a.ip().to_canonical().to_string());
             let peer = peer.unwrap_or_default();
-            // A client that is gone is the client's business.
+            // A client that has disconnected is no error.
             if stream.write_all(format!("{name} {peer}").as_bytes()).is_err() {
                 continue;
             }
@@ -69,7 +69,7 @@ pub fn serve(space: &Space, port: u16, name: &str) {
     });
 }
 
-/// What a server said.
+/// Connects to a server, and returns its response.
 pub fn ask(space: &Space, to: impl Into<IpAddr>, port: u16) -> std::io::Result<String> {
     let to = SocketAddr::new(to.into(), port);
     space.run(|| {
@@ -81,16 +81,16 @@ pub fn ask(space: &Space, to: impl Into<IpAddr>, port: u16) -> std::io::Result<S
     })
 }
 
-/// The same from a port of its own, see [`connect_from`].
+/// The same from a fixed source port. See [`connect_from`].
 pub fn ask_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<String> {
     let mut said = String::new();
     connect_from(space, port, to, to_port)?.read_to_string(&mut said)?;
     Ok(said)
 }
 
-/// A connection from this port, which others to somewhere else may have as well, and those that were closed.
+/// Connects from this source port. The port may be shared with connections to other destinations, and with closed connections.
 pub fn connect_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
-    // One that was just closed to there is gone with the last packet from there.
+    // A connection to the same destination that was just closed exists until its last packet arrives.
     for _ in 0..100 {
         match try_from(space, port, to, to_port) {
             Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
@@ -181,7 +181,7 @@ pub fn push(from: &Space, to: impl Into<IpAddr>, port: u16) -> std::io::Result<(
     })
 }
 
-/// A server that says how many good bytes it got.
+/// Starts a server that responds with the number of correct bytes that it received.
 pub fn count(space: &Space, port: u16) {
     let listener = space
         .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))
@@ -216,7 +216,7 @@ pub fn set_dont_fragment(socket: &UdpSocket) {
     assert_eq!(result, 0);
 }
 
-/// Segments sent again, less those that the other side got twice: a server that was not scheduled for a while lost nothing.
+/// Returns the number of retransmitted segments, without those that the peer received twice. A server that was not scheduled for a while has lost nothing.
 pub fn retransmitted(stream: &TcpStream) -> u32 {
     let mut info = [0_u8; 232];
     let mut length = info.len() as libc::socklen_t;

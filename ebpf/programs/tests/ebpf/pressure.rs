@@ -67,13 +67,12 @@ pub fn all_live(pairs: &mut [Pair]) {
     }
 }
 
-/// Clients that connect beside each other, each one connection after the other, while `LENGTH` lasts. The node does not know
-/// their address yet, so a flood costs each the first second. How many connections were tried, and those that were opened.
+/// Runs parallel clients that each open one connection after the other for `LENGTH`. The node does not know their address yet, so a flood delays each of them by one second. Returns the number of attempts, and the opened connections.
 pub fn connect_beside(client: &Space) -> (usize, Vec<TcpStream>) {
     // All connections stay open, and a process may have 1024 files.
     const CLIENTS: usize = 10;
     const LENGTH: Duration = Duration::from_secs(3);
-    /// They follow after one second and after three.
+    /// The SYN is retransmitted after one second and after three seconds.
     const TWO_MORE_SYNS: Duration = Duration::from_secs(5);
     let node = node_address(1);
     client.ip("address add 192.0.2.101/24 dev eth0");
@@ -142,7 +141,7 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
     assert_eq!(resets.count(), evicted);
 }
 
-/// Sends on a connection. Either the task hears it, or the node answers with a reset.
+/// Sends on a connection. Either the task receives the data, or the node responds with a reset.
 fn is_reset(pair: &Pair) -> bool {
     let (mut stream, served) = (&pair.0, &pair.1);
     stream.write_all(b"ping").expect("send");
@@ -159,13 +158,13 @@ fn is_reset(pair: &Pair) -> bool {
     panic!("neither heard nor reset");
 }
 
-/// The first packets of as many clients as there are calls.
+/// Sends the first packet of the client with this number.
 fn flood(datapath: &mut Datapath, uplink: u32, number: u32) {
     let client = [198, 18, (number >> 16) as u8, (number >> 8) as u8];
     first_packet(datapath, uplink, client.into(), 1024 + (number & 0xff) as u16);
 }
 
-/// What becomes of the first packet of a connection.
+/// Returns the verdict for the first packet of a connection.
 fn first_packet(datapath: &mut Datapath, uplink: u32, client: Ipv4Addr, port: u16) -> Verdict {
     let frame = Frame {
         source_mac: [2, 0xbb, 0, 0, 0, 1],
@@ -200,7 +199,7 @@ fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
     let [before, flooded, again, known] = lab.nodes[0].with(|datapath| {
         let mut send = |client, port| first_packet(datapath, uplink, client, port);
         let before = send(STRANGER, 1001);
-        // Should another second begin among them, one of the two still has more than the limit.
+        // If a new second begins during these packets, one of the two seconds still exceeds the limit.
         for number in 0..4 * limit {
             send([198, 18, (number >> 8) as u8, number as u8].into(), 2000);
         }
@@ -297,7 +296,7 @@ fn idle_flows_live_as_long_as_their_state_says() {
     );
     write(&lab, "HALF_OPEN_UDP", [udp(4, 0), udp(5, SEEN)]);
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
-    // When, then how many are left of established and of half-open ones.
+    // Each case has a time, and the numbers of established and half-open flows that remain then.
     for (later_s, established, half_open) in [
         (0, 2, 4),
         (31, 2, 2),

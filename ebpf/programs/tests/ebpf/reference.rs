@@ -30,15 +30,15 @@ struct Flow {
     destination_port: u16,
 }
 
-/// An IPv4 packet as it says it is.
+/// An IPv4 packet, as its headers describe it.
 struct Packet {
-    /// Of the packet.
+    /// The packet's own addresses.
     source: Ipv4Addr,
     destination: Ipv4Addr,
-    /// What a packet of the flow it belongs to would have in this direction.
+    /// The tuple that a packet of its flow has in this direction.
     flow: Flow,
     is_error: bool,
-    /// Only of a whole packet.
+    /// Set only for an unfragmented packet.
     is_echo_request: bool,
     tcp_flags: u8,
     id: u16,
@@ -50,7 +50,7 @@ struct Packet {
     dont_fragment: bool,
     length: usize,
     headers: usize,
-    /// Bytes that are there from the transport header on.
+    /// The number of bytes that are present from the transport header on.
     transport: usize,
 }
 
@@ -119,7 +119,7 @@ impl Packet {
         Some(packet)
     }
 
-    /// The packet that an ICMP error is about went the other way.
+    /// Parses the packet that an ICMP error quotes. That packet went in the other direction.
     fn read_cause(
         &mut self,
         cause: &[u8],
@@ -148,7 +148,7 @@ impl Packet {
         !self.is_error && (first || self.flow.protocol == UDP)
     }
 
-    /// Enough of it is there to change its checksum.
+    /// Returns whether enough of the packet is present to update its checksum.
     fn can_be_translated(&self) -> bool {
         let needed = match self.carried {
             _ if self.offset > 0 => 0,
@@ -242,7 +242,7 @@ impl Reference {
         }
     }
 
-    /// Network of an address if the container behind the interface has it.
+    /// Returns the VNI of an address, if the container behind the interface has that address.
     fn owned(&self, ifindex: u32, address: Ipv4Addr) -> Option<u32> {
         let local = |entry: &&EndpointEntry| entry.local.is_some_and(|local| local.ifindex == ifindex);
         let container = self.tables.endpoints.iter().find(local)?.local?.container;
@@ -302,7 +302,7 @@ impl Reference {
         vec![redirect(PEER, ifindex)]
     }
 
-    /// All ports that a fragment may have; none: its first one never came.
+    /// Returns all ports that a fragment may have. The list is empty if the first fragment never arrived.
     fn ports(&mut self, vni: u32, packet: &Packet) -> Vec<(u16, u16)> {
         let own = (packet.flow.source_port, packet.flow.destination_port);
         let key = (vni, packet.source, packet.destination, packet.id, packet.carried);
@@ -312,7 +312,7 @@ impl Reference {
                 .map(|ports| ports.iter().copied().collect())
                 .unwrap_or_default();
         }
-        // An ICMP error in fragments is one of whole packets, for all that its flow is concerned.
+        // For its flow, a fragmented ICMP error counts as an error about whole packets.
         if packet.more && !packet.is_error {
             self.fragments.entry(key).or_default().insert(own);
         }
@@ -364,7 +364,7 @@ impl Reference {
         drop(DropReason::NotForResolver)
     }
 
-    /// If it may be the reply of a published port's task.
+    /// Returns the verdicts for a packet that may be the reply of a published port's task.
     fn served(&self, vni: u32, ifindex: u32, packet: &Packet) -> Allowed {
         let ingress = |vni: u32| self.tables.networks.iter().any(|n| n.vni == vni && n.ingress);
         let mut own = self.tables.endpoints.iter().filter(|entry| ingress(entry.vni));
@@ -436,7 +436,7 @@ impl Reference {
         };
         if let Some(local) = endpoint.local {
             let mut allowed = vec![redirect(PEER, local.ifindex)];
-            // It may answer a client of its service's address.
+            // The packet may be a reply to a client of its service's VIP.
             if !packet.can_be_translated() {
                 allowed.extend(drop(DropReason::RewriteFailed));
             }
@@ -479,7 +479,7 @@ impl Reference {
         } else {
             allowed.extend(drop(DropReason::UnknownFlow));
         }
-        // A task that calls its own service answers itself.
+        // A task that calls its own service replies to itself.
         let itself = backends.contains(&packet.source);
         if self.opened.contains(&packet.flow) || itself {
             for backend in backends {
@@ -498,7 +498,7 @@ impl Reference {
         let Some(packet) = Packet::read(frame).filter(|packet| packet.destination == node_address(1)) else {
             return vec![Verdict::Pass];
         };
-        // The stack knows better what is wrong with packets of tunnels.
+        // Malformed tunnel packets are left to the stack.
         let is_plain = frame[14] == 0x45 && packet.offset == 0 && !packet.more && packet.transport >= 8;
         if is_plain && packet.carried == UDP && packet.flow.destination_port == TUNNEL_PORT {
             return vec![Verdict::Pass];
@@ -552,7 +552,7 @@ impl Reference {
         self.published(packet, segment, drop(DropReason::NoBackend), unknown)
     }
 
-    /// `other`: what becomes of packets to ports that are not published; `unknown`: of fragments without a first one.
+    /// `other` has the verdicts for packets to unpublished ports, and `unknown` those for fragments without a first fragment.
     fn published(&mut self, mut packet: Packet, segment: u32, other: Allowed, unknown: Allowed) -> Allowed {
         let mut allowed = if packet.offset > 0 { unknown } else { Vec::new() };
         for (source_port, destination_port) in self.ports(0, &packet) {

@@ -16,15 +16,14 @@ use crate::peers::*;
 use crate::space::Space;
 use crate::traffic::{Load, Lost, Route, capacity, serve};
 
-/// What is called by a VIP or a published port, and what is called by its own address: the same port of one client towards
-/// both would be one flow to the task.
+/// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls from the same client port would be one flow to the task.
 const SERVICE: u16 = 7;
 const DIRECT: u16 = 8;
 const HERE: u16 = 7001;
 const ELSEWHERE: u16 = 7002;
 const BOTH: u16 = 7003;
 const VIP: u8 = 2;
-/// Before, between and after what happens.
+/// The delay before, between and after the changes.
 const PAUSE: Duration = Duration::from_millis(300);
 
 fn on(port: u16, protocol: Protocol, task: u8, node: u32) -> PublishedEntry {
@@ -74,7 +73,7 @@ fn routes(lab: &Lab) -> Vec<Route<'_>> {
     ]
 }
 
-/// An agent that ended, however it did: nothing of it is left but what is pinned.
+/// Stops all agents. Only their pinned objects remain.
 fn kill_all(lab: &mut Lab) {
     for node in &mut lab.nodes {
         drop(node.datapath.take());
@@ -185,8 +184,7 @@ fn attach_by(lab: &mut Lab, hook: Hook) {
 #[test]
 fn another_kind_of_hook_loses_no_packet() {
     let mut lab = lab(Hook::Tcx);
-    // The qdisc is made for good: the kernel stops an interface for some milliseconds to do it (`dev_deactivate` in
-    // qdisc_graft), whoever asks.
+    // The qdisc is created once and kept, because the kernel stops an interface for some milliseconds to create it (`dev_deactivate` in qdisc_graft).
     attach_by(&mut lab, Hook::Clsact);
     attach_by(&mut lab, Hook::Tcx);
     compare("from tcx to clsact and back", &mut lab, |lab| {
@@ -197,7 +195,7 @@ fn another_kind_of_hook_loses_no_packet() {
     });
 }
 
-/// Connections by the VIP and by a published port that say nothing for a while.
+/// Opens idle connections through the VIP and through a published port.
 fn quiet(lab: &Lab) -> Vec<TcpStream> {
     let routes = routes(lab);
     let by_table = routes.iter().filter(|route| route.to.port() != DIRECT);
@@ -244,7 +242,7 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
         for stream in &mut streams {
             assert_eq!(exchange(stream).expect("goes on"), "said\n");
         }
-        // Back: this build has no idea what a later one put into its flows.
+        // A downgrade: this build cannot read the flows of a later build.
         kill_all(&mut lab);
         lab.nodes.iter_mut().for_each(|node| node.build.layout -= 1);
         start_all(&mut lab);
@@ -257,7 +255,7 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
     }
 }
 
-/// The programs with all their ends taken out: a valid object, and nothing that the verifier lets pass.
+/// Returns the programs with all their exit instructions replaced. The object is valid, but the verifier rejects it.
 fn refused() -> &'static [u8] {
     let exit = [0x95, 0, 0, 0, 0, 0, 0, 0];
     let mut object = Build::THIS.object.to_vec();
@@ -270,7 +268,7 @@ fn refused() -> &'static [u8] {
     object.leak()
 }
 
-/// Where an ELF file of 64 bits has its instructions (elf(5)): the same bytes elsewhere, in its types say, mean something else.
+/// Returns the ranges of a 64-bit ELF file that hold instructions (elf(5)). The same bytes mean something else in other sections, such as the type information.
 fn code(object: &[u8]) -> Vec<Range<usize>> {
     const EXECUTABLE: usize = 4;
     let number = |at: usize, bytes: usize| {
@@ -323,7 +321,7 @@ fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
     }
 }
 
-/// How many of 16 new connections get to the task on the second node: of those to a published port, and of those to the VIP.
+/// Opens 16 connections to a published port and 16 to the VIP. Returns how many of each reach the task on the second node.
 fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
     let task = &lab.containers[2].space;
     let ways = [
@@ -378,7 +376,7 @@ fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     assert_eq!(quiet(&lab).len(), elsewhere.len() + others.len());
 }
 
-/// Sends more than it reads, so that its end is a reset: the client's port is free at once.
+/// Sends more than it reads, so that the close sends a reset. The client's port is then free at once.
 fn cut(mut stream: TcpStream) {
     stream.write_all(b"unread\n").expect("write");
     while stream.peek(&mut [0; 7]).expect("answer") < 7 {}
@@ -392,7 +390,7 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
         ..published(BOTH, [(ingress(10), 1), (ingress(11), 2)])
     });
     lab.sync();
-    // So few ports that each comes again.
+    // There are so few ports that each is reused.
     let few = || std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "41000 41031");
     lab.client.run(few).expect("ports");
     let connect = || {

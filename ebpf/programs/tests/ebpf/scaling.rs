@@ -54,7 +54,7 @@ pub fn echo(lab: &Lab, at: usize) {
     });
 }
 
-/// Answers each datagram with the task's number.
+/// Responds to each datagram with the task's number.
 fn answer(lab: &Lab, at: usize) {
     let socket = lab.containers[at]
         .space
@@ -113,7 +113,7 @@ fn sessions(lab: &Lab, count: usize) -> Vec<Session> {
     lab.client.run(|| (0..count).map(|_| open()).collect())
 }
 
-/// All sessions go on with their tasks, but for those whose task is among `gone`.
+/// Asserts that all sessions continue with their tasks, except those whose task is in `gone`.
 fn all_live(sessions: &mut [Session], gone: &[u8], when: &str) {
     for (at, session) in sessions.iter_mut().enumerate() {
         if gone.contains(&session.task) {
@@ -196,7 +196,7 @@ fn the_holder_dies_right_after_scaling() {
     let mut lab = lab();
     let mut all = sessions(&lab, CONNECTIONS);
     publish(&mut lab, 8, &[]);
-    // Only the node that dies and the next holder have heard of it.
+    // Only the dying node and the next active node have the new table.
     lab.sync_one(2);
     lab.sync_one(1);
     lab.kill(2);
@@ -210,7 +210,7 @@ fn the_holder_dies_right_after_scaling() {
     all_live(&mut all, &on_dead, "the entry has the old table");
     lab.sync_one(0);
     all_live(&mut all, &on_dead, "both have the new table");
-    // Flows of the dead node's tasks end at once, and new ones find the living.
+    // Flows of the dead node's tasks end at once, and new flows reach live tasks.
     for session in all.iter_mut().filter(|session| on_dead.contains(&session.task)) {
         let error = exchange(&mut session.stream).expect_err("its task is gone");
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}");
@@ -250,7 +250,7 @@ fn tasks_that_drain_one_after_the_other_keep_their_flows() {
     }
 }
 
-/// A datagram's answer: the number of its task.
+/// Sends a datagram, and returns the number of the task that responds.
 fn question(socket: &UdpSocket) -> std::io::Result<u8> {
     socket.send(b"?")?;
     let mut buffer = [0; 16];
@@ -324,7 +324,7 @@ fn datagrams_stay_with_their_task_too() {
         enter_at(&mut lab, (node + 1) % 3);
         stay(&flows, &format!("told up to node {}", node + 1));
     }
-    // New ones begin while all ask, and all go on when nobody does any more.
+    // New flows begin while all nodes search their history. All flows must continue after the search has ended.
     flows.extend(open(&lab, CONNECTIONS));
     assert!(flows[CONNECTIONS..].iter().any(|(_, task)| *task >= 6));
     stay(&flows, "the rows are new");

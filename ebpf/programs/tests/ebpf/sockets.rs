@@ -48,7 +48,7 @@ fn lab(count: u32) -> Lab {
     lab
 }
 
-/// A UDP server that answers with what it was sent, and whom it sees.
+/// Starts a UDP server that echoes each datagram, together with the client address that it sees.
 fn echo(space: &Space, port: u16) {
     let socket = space
         .run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))
@@ -64,7 +64,7 @@ fn echo(space: &Space, port: u16) {
     });
 }
 
-/// Connects, and answers what getpeername(2) says and what the server said.
+/// Connects, and returns the result of getpeername(2) and the server's response.
 fn dial(space: &Space, to: IpAddr, port: u16) -> io::Result<(SocketAddr, String)> {
     space.run(|| {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(to, port), PATIENCE)?;
@@ -117,7 +117,7 @@ fn loopback_and_own_addresses_reach_published_ports_and_keep_their_names() {
             );
         }
     }
-    // Another node's address is dialed as it is, and its uplink answers.
+    // Another node's address is not rewritten, and that node's uplink handles the connection.
     let (peer, _) = dial(&lab.nodes[0].space, lab.nodes[1].address.into(), 8080).expect("by the wire");
     assert_eq!(peer.ip(), IpAddr::V4(lab.nodes[1].address));
 }
@@ -149,7 +149,7 @@ fn datagrams_are_answered_from_what_was_dialed() {
             assert_eq!(receive(&free), (format!("hello {own}"), to));
         }
     }
-    // One socket, two destinations at once, and one that is none of ours.
+    // One socket sends to two published destinations and one foreign destination.
     let elsewhere = lab.client.run(|| UdpSocket::bind("0.0.0.0:7000")).expect("bind");
     let free = udp(&node.space, Ipv4Addr::UNSPECIFIED.into());
     let (first, second) = (SocketAddr::new(own, 5353), SocketAddr::new(LOCALHOST, 5354));
@@ -212,7 +212,7 @@ fn ingress_addresses_are_dialed_on_every_node() {
             assert_eq!(peer, SocketAddr::new(to, port));
             assert_eq!(said, format!("{task} {}", node.address), "{to}");
         }
-        // Only there.
+        // The port is published only on that address.
         let error = dial(&node.space, LOCALHOST, 443).expect_err("not published here");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
         node.space
@@ -304,7 +304,7 @@ fn published_ports_cannot_be_bound() {
     });
     lab.client
         .run(|| drop(TcpListener::bind("0.0.0.0:8080").expect("not on the node")));
-    // While there is no agent, and after the next one came.
+    // This also holds while no agent runs, and after the next agent has started.
     drop(lab.nodes[0].datapath.take());
     nobody_binds_published_ports(&lab.nodes[0]);
     lab.nodes[0].open();
@@ -325,7 +325,7 @@ fn who_was_there_before_is_reached() {
     client.send_to(b"name?", "127.0.0.53:53").expect("send");
     resolver.set_read_timeout(Some(PATIENCE)).expect("timeout");
     assert_eq!(receive(&resolver).0, "name?");
-    // The service has the rest of the loopback, and the agent's socket is no resolver.
+    // The service has the rest of the loopback range, and the agent's socket does not count as a resolver.
     let guard = node.space.run(|| {
         let socket = socket(
             AddressFamily::Inet,
@@ -344,7 +344,7 @@ fn who_was_there_before_is_reached() {
         assert_eq!((said.as_str(), from.to_string().as_str()), ("name?192.0.2.1", to));
     }
     drop(guard);
-    // A listener of IPv6 alone, older than the publication of its port.
+    // An IPv6-only listener that existed before its port was published.
     let mut lab = lab;
     let listener = lab.nodes[0].space.run(|| {
         let socket = socket(
@@ -364,7 +364,7 @@ fn who_was_there_before_is_reached() {
     });
     lab.tables.published.push(port(Protocol::Tcp, 9090, 80));
     lab.sync();
-    // The namespaces have no IPv6, so the connection itself fails; what counts is that it is not the service that answers.
+    // The namespaces have no IPv6, so the connection fails. It only matters that the service does not respond.
     let answered = dial(&lab.nodes[0].space, IpAddr::V6(Ipv6Addr::LOCALHOST), 9090);
     assert!(answered.is_err(), "{answered:?}");
     let (_, said) = dial(&lab.nodes[0].space, LOCALHOST, 9090).expect("the service");
@@ -392,7 +392,7 @@ fn two_nodes_in_one_kernel_are_told_apart() {
     assert_eq!(stream.local_addr().expect("an address"), client);
     let (_, said) = dial(&lab.nodes[0].space, LOCALHOST, 8080).expect("the service");
     assert_eq!(said, "task10 192.0.2.1");
-    // Nor is the client's namespace, or a container's, a node.
+    // The namespaces of the client and of containers do not count as nodes either.
     for space in [&lab.client, &lab.containers[0].space] {
         let error = dial(space, LOCALHOST, 8080).expect_err("nobody listens there");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
@@ -460,7 +460,7 @@ fn links(node: &Node) -> BTreeMap<String, (u32, u32)> {
     .collect()
 }
 
-/// Does the kernel end this link? It does so in a work queue, once nothing holds it.
+/// Waits for the kernel to release this link, and returns whether it did. That happens in a work queue, after the last reference is gone.
 fn ends(link: u32) -> bool {
     (0..100).any(|_| {
         let gone = loaded_links().all(|found| !found.is_ok_and(|info| info.id() == link));
@@ -514,7 +514,7 @@ fn programs_are_replaced_in_place_and_go_with_their_node() {
     let datapath = node.datapath.take().expect("open");
     node.space.run(|| datapath.close(true)).expect("close");
     assert!(newer.values().all(|(link, _)| ends(*link)));
-    // A link loses its number a moment before its place.
+    // A link loses its id shortly before it is detached.
     let refused = |_| {
         std::thread::sleep(Duration::from_millis(20));
         dial(&node.space, LOCALHOST, 8080).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)

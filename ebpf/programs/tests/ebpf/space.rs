@@ -19,7 +19,7 @@ pub fn command(line: &str) {
     );
 }
 
-/// A network namespace, removed with its value.
+/// A network namespace that is removed on drop.
 pub struct Space {
     pub name: String,
 }
@@ -28,7 +28,7 @@ impl Space {
     pub fn new(name: String) -> Self {
         let space = Self { name };
         command(&format!("ip netns add {}", space.name));
-        // No neighbour discovery of the kernel's own: counters count the test's packets only.
+        // The kernel's own neighbour discovery is off, so that the counters count only the test's packets.
         space.run(|| {
             for scope in ["all", "default"] {
                 let path = format!("/proc/sys/net/ipv6/conf/{scope}/disable_ipv6");
@@ -45,7 +45,7 @@ impl Space {
         command(&format!("ip -n {} {arguments}", self.name));
     }
 
-    /// An interface that was silent so far speaks IPv6.
+    /// Enables IPv6 on an interface, and adds the address.
     pub fn give_ipv6(&self, interface: &str, address: Ipv6Addr) {
         let path = format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6");
         self.run(|| std::fs::write(path, "0")).expect("switch IPv6 on");
@@ -68,7 +68,7 @@ impl Space {
         })
     }
 
-    /// The calling thread moves into a namespace for good.
+    /// Moves the calling thread into a namespace permanently.
     pub fn enter(name: &str) {
         let file = std::fs::File::open(format!("/run/netns/{name}")).expect("open namespace");
         setns(file, CloneFlags::CLONE_NEWNET).expect("enter namespace");

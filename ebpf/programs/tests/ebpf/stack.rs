@@ -19,7 +19,7 @@ const FRAME_POINTER: u8 = 10;
 const LOAD: u8 = 1;
 const STORES: [u8; 2] = [2, 3];
 
-/// Section and offset in it.
+/// A section and an offset in it.
 type Place = (usize, u64);
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ struct Function {
     calls: BTreeSet<Place>,
 }
 
-/// Where the linker sends the call at an offset: to a function, or into a section as far as the call itself says.
+/// The relocation target of the call at each offset: a function, or a section plus the offset in the call instruction.
 type Targets = BTreeMap<u64, (usize, Option<u64>)>;
 
 /// Frame and calls of a function.
@@ -42,7 +42,7 @@ fn read(code: &[u8], begin: Place, targets: &Targets) -> (u32, BTreeSet<Place>) 
         let constant = i32::from_le_bytes([c0, c1, c2, c3]);
         let class = operation & 7;
         let place = begin.1 + at as u64;
-        // The address of a function is taken for a helper that calls it, on top of this frame.
+        // The address of a function is passed to a helper, which calls it on top of this frame.
         if let Some((section, address)) = targets.get(&place).filter(|_| operation == WIDE) {
             calls.insert((*section, address.unwrap_or(constant as u64)));
         }
@@ -55,7 +55,7 @@ fn read(code: &[u8], begin: Place, targets: &Targets) -> (u32, BTreeSet<Place>) 
         }
         let is_load = class == LOAD && source == FRAME_POINTER;
         let is_store = STORES.contains(&class) && destination == FRAME_POINTER;
-        // A pointer into the frame is a copy of the frame pointer less something.
+        // A pointer into the frame is a copy of the frame pointer minus a constant.
         let reach = match operation {
             ADD_CONSTANT if constant >= -(LIMIT as i32) => -constant,
             _ if is_load || is_store => -offset,
@@ -104,7 +104,7 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Place, Function> {
     functions
 }
 
-/// The most that a chain of calls takes, and the chain.
+/// Returns the max stack use of any call chain, and that chain.
 fn deepest(functions: &BTreeMap<Place, Function>, place: Place) -> (u32, Vec<String>) {
     let Some(function) = functions.get(&place) else {
         panic!("a call leads to {place:?}, where no function is");
@@ -129,6 +129,6 @@ fn the_stack_is_deep_enough_on_every_kernel() {
         assert!(depth <= LIMIT, "{depth} bytes of {LIMIT}:\n{}", chain.join("\n"));
         deepest_of_all = deepest_of_all.max(depth);
     }
-    // A chain that was not seen would be a test that cannot fail.
+    // If no chain were found, the test could not fail.
     assert!(deepest_of_all > LIMIT / 2, "{deepest_of_all}");
 }

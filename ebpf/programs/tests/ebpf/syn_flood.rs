@@ -19,11 +19,11 @@ use crate::peers::PATIENCE;
 use crate::pressure::{PORT, Pair, all_live, connect_beside, lab_in_use};
 use crate::space::Space;
 
-/// Clients that are made up.
+/// The number of fake clients.
 const CLIENTS: u32 = 1 << 18;
-/// SYNs a second at most.
+/// The max number of SYNs per second.
 const RATE: f64 = 200_000.0;
-/// SYNs by one call.
+/// The number of SYNs per system call.
 const BATCH: usize = 64;
 
 fn first_packet(client: u32) -> Vec<u8> {
@@ -33,7 +33,7 @@ fn first_packet(client: u32) -> Vec<u8> {
         protocol: TCP,
         source: [198, 18, (client >> 8) as u8, client as u8].into(),
         destination: node_address(1),
-        // Room for what `change` makes of it.
+        // Leaves space for the changes that `change` makes.
         source_port: 1024 * (1 + (client >> 16) as u16),
         destination_port: PORT,
         flags: SYN,
@@ -43,7 +43,7 @@ fn first_packet(client: u32) -> Vec<u8> {
     frame.bytes()
 }
 
-/// Makes another connection of a first packet, with the same checksum: what its port gains, its sequence number loses.
+/// Turns a SYN into that of another connection with the same checksum: the port grows, and the sequence number shrinks by as much.
 fn change(frame: &mut [u8]) {
     const PORT: usize = 14 + 20;
     const SEQUENCE: usize = PORT + 6;
@@ -73,7 +73,7 @@ fn packet_socket(ifindex: u32) -> OwnedFd {
     socket
 }
 
-/// Sends first packets, no two alike, until it is over: how many, and how many a second.
+/// Sends distinct SYNs until `over` is set. Returns their number and their rate per second.
 fn storm(space: &Space, frames: &mut [Vec<u8>], most: f64, over: &AtomicBool) -> (u64, f64) {
     let ifindex = space.ifindex("eth0");
     space.run(|| {
@@ -95,7 +95,7 @@ fn storm(space: &Space, frames: &mut [Vec<u8>], most: f64, over: &AtomicBool) ->
     })
 }
 
-/// Sends frames by one call. One that finds no room is lost, as on any wire. How many went.
+/// Sends frames with one system call, and returns how many were sent. A frame that does not fit into the queue is lost.
 fn send(socket: &OwnedFd, frames: &[Vec<u8>]) -> u64 {
     let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(frames.len(), None);
     let slices: Vec<_> = frames.iter().map(|frame| [IoSlice::new(frame)]).collect();
@@ -105,7 +105,7 @@ fn send(socket: &OwnedFd, frames: &[Vec<u8>]) -> u64 {
     sent.map_or(0, |sent| sent.count() as u64)
 }
 
-/// Ends the flood with its value, also when the test fails.
+/// Ends the flood on drop, even if the test fails.
 struct End<'a>(&'a AtomicBool);
 
 impl Drop for End<'_> {
@@ -114,13 +114,13 @@ impl Drop for End<'_> {
     }
 }
 
-/// Connections that their clients have opened and the task has, too.
+/// Returns the connections that are open on both the client's and the task's side.
 fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
     let mut by_port: HashMap<u16, TcpStream> = clients
         .into_iter()
         .map(|stream| (stream.local_addr().expect("an address").port(), stream))
         .collect();
-    // One whose last packet of the handshake was lost never comes.
+    // A connection whose last handshake packet was lost is never accepted.
     let patience = TimeVal::seconds(PATIENCE.as_secs() as i64);
     setsockopt(listener, ReceiveTimeout, &patience).expect("a deadline");
     let mut pairs = Vec::new();
@@ -136,11 +136,11 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
 fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     let _lock = crate::traffic::lock_cpus();
     let (mut lab, listener, mut pairs) = lab_in_use();
-    // As on any network: else the node looks for each of them on the wire itself.
+    // The node gets a route to the fake clients, as on any network. Otherwise it would send ARP requests for each of them.
     lab.nodes[0].space.ip(&format!("route add default via {CLIENT}"));
     let mut frames: Vec<Vec<u8>> = (0..CLIENTS).map(first_packet).collect();
     let over = AtomicBool::new(false);
-    // A SYN is worked on by the CPU that sends it.
+    // A SYN is processed on the CPU that sends it.
     let storms = std::thread::available_parallelism().map_or(1, |cpus| cpus.get());
     let most = RATE / storms as f64;
     let share = frames.len().div_ceil(storms);

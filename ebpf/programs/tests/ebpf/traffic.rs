@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LATE: Duration = Duration::from_millis(900);
 const BETWEEN_CONNECTS: Duration = Duration::from_millis(8);
 
-/// From where to where.
+/// The source and destination of some traffic.
 pub struct Route<'a> {
     pub name: &'static str,
     pub from: &'a Space,
@@ -35,7 +35,7 @@ pub struct Lost {
     pub sent: u64,
     pub lost: u64,
     pub connects: u64,
-    /// Refused, reset or late.
+    /// The connections that were refused, reset or late.
     pub failed: Vec<String>,
     /// Segments that the long connection sent again.
     pub again: u32,
@@ -101,7 +101,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// `rate`: datagrams a second on every route. Beside them each has one long connection and many short ones.
+    /// `rate` is the number of datagrams per second on each route. Each route also has one long connection and many short ones.
     pub fn start(routes: &[Route<'_>], rate: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let lanes: Vec<Lane> = routes.iter().map(|route| Lane::open(route, &stop)).collect();
@@ -147,7 +147,7 @@ impl Lane {
         let socket = Arc::new(socket.expect("a socket"));
         make_room(&socket);
         socket.set_read_timeout(Some(TIMEOUT)).expect("timeout");
-        // Neighbours are known before the counting begins.
+        // Resolves the neighbours before the counting begins.
         for _ in 0..3 {
             socket.send(&u64::MAX.to_ne_bytes()).expect("send");
             assert_eq!(socket.recv(&mut [0; 64]).expect(route.name), 8);
@@ -174,7 +174,7 @@ impl Lane {
     }
 }
 
-/// Numbered datagrams on all sockets, as many each millisecond as the rate asks for. Answers how many each sent.
+/// Sends numbered datagrams on all sockets, paced each millisecond to match `rate`. Returns how many each socket sent.
 fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
     let begin = Datapath::now().expect("a clock");
     let mut sent = 0_u64;
@@ -183,7 +183,7 @@ fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
         // On a busy machine, the sender can be many seconds behind.
         while sent < due && !stop.load(Ordering::Relaxed) {
             for socket in sockets {
-                // A refusal of the datagram before would be told here: it is counted as lost already.
+                // An error here reports that the previous datagram was rejected. That datagram already counts as lost.
                 if socket.send(&sent.to_ne_bytes()).is_err() {
                     socket.send(&sent.to_ne_bytes()).expect("send");
                 }
@@ -213,7 +213,7 @@ fn receive(socket: &UdpSocket, sent: &OnceLock<u64>) -> u64 {
     seen.len() as u64
 }
 
-/// Short connections one after the other, each with a question and its answer.
+/// Opens short connections one after the other, each with one request and its response.
 fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     let (mut count, mut failed) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
@@ -243,7 +243,7 @@ fn ask(to: SocketAddr) -> std::io::Result<(usize, u32)> {
     Ok((length, retransmitted(&stream)))
 }
 
-/// One connection that says a line every few milliseconds. Answers how many segments went twice.
+/// Sends a line every few milliseconds on one connection. Returns the number of retransmitted segments.
 fn talk(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
     stream.set_nodelay(true).expect("no delay");
     stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
@@ -270,7 +270,7 @@ pub fn lock_cpus() -> std::fs::File {
     file
 }
 
-/// Datagrams a second that come back when they are sent as fast as they can, over all routes together.
+/// Returns how many datagrams per second come back at the max send rate, summed over all routes.
 pub fn capacity(routes: &[Route<'_>]) -> u64 {
     let time = Duration::from_millis(300);
     let mut rates = Vec::new();
@@ -283,7 +283,7 @@ pub fn capacity(routes: &[Route<'_>]) -> u64 {
         let (mut sent, mut back) = (0_u64, 0_u64);
         socket.set_nonblocking(true).expect("no waiting");
         while Datapath::now().expect("a clock") - begin < time {
-            // No more under way than a queue of the kernel holds.
+            // Keeps no more datagrams in flight than a kernel queue holds.
             if sent - back < 200 && socket.send(&sent.to_ne_bytes()).is_ok() {
                 sent += 1;
             }

@@ -34,12 +34,12 @@ fn read(watch: &mut Watch) -> Vec<FlowSample> {
     all
 }
 
-/// The programs that tell of packets of the first node, as the kernel has them: they use the same memory as those on its interfaces.
+/// Returns the first node's loaded monitor programs. They are recognized because they share maps with the programs on its interfaces.
 fn watchers(lab: &Lab) -> BTreeSet<String> {
     let maps_of = |program: &ProgramInfo| program.map_ids().ok().flatten().unwrap_or_default();
     let mut maps: BTreeSet<u32> = lab.nodes[0].programs().iter().flat_map(maps_of).collect();
     let mut found = BTreeSet::new();
-    // The one for IPv6 may share memory with the other one only.
+    // The IPv6 program may share maps only with the IPv4 program.
     for _ in 0..2 {
         for program in loaded_programs().flatten() {
             let (name, own) = (program.name_as_str().unwrap_or_default(), maps_of(&program));
@@ -62,7 +62,7 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     let uplink = lab.nodes[0].uplink;
     let from_here = |to, protocol| container_frame(HERE, to, protocol, 80);
     let dialed = |port| client_frame(node_address(1), TCP, port);
-    // These come before anybody watches: nobody ever hears of them.
+    // These packets come before the monitor starts, so they are never reported.
     let silent = send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
 
     assert!(watchers(&lab).is_empty(), "nobody watches");
@@ -97,7 +97,7 @@ fn who_watches_sees_senders_receivers_and_reasons() {
             ((here, at(VIP_HERE, 80)), Some(at(NEIGHBOUR, 80)), APP, None),
             ((here, at(NEIGHBOUR, 80)), None, APP, None),
             ((here, at(FAR, 80)), None, APP, None),
-            // The node of its task tells of the one to 8081.
+            // The packet to 8081 is reported by its task's node.
             ((client, node(8080)), Some(at(TASK, 80)), INGRESS, None),
             ((client, node(8082)), None, INGRESS, Some(DropReason::NoBackend)),
         ]
@@ -114,7 +114,7 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     assert_eq!(read(&mut watch).len(), 1);
 }
 
-/// The kept programs use maps without pins. The next agent must find those maps.
+/// The reused programs use unpinned maps. The next agent must find those maps.
 #[test]
 fn an_agent_that_keeps_the_programs_can_watch() {
     let mut lab = lab();

@@ -1,5 +1,4 @@
-//! Reads the names and the validity period of a PEM certificate, and checks whether a private key fits the certificate. The error
-//! messages are written for users.
+//! Reads the names and the validity period of a PEM certificate, and checks whether a private key matches it. The error messages are written for users.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
-/// What the first certificate of a chain says.
+/// The relevant fields of a chain's leaf certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The certificate's names, in lower case. `*.example.com` is a wildcard.
@@ -41,7 +40,7 @@ pub enum Unfit {
 }
 
 /// # Errors
-/// If the text has no certificate that browsers could use.
+/// The text contains no certificate that browsers could use.
 pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
     let der = CertificateDer::from_pem_slice(pem).map_err(|_| Unfit::NoCertificate)?;
     let unreadable = |error: &dyn std::fmt::Display| Unfit::Unreadable(error.to_string());
@@ -78,7 +77,7 @@ pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
     })
 }
 
-/// Joins chain and key into the text that a gateway gets.
+/// Concatenates chain and key into the PEM bundle that a gateway receives.
 ///
 /// # Errors
 /// If chain and key cannot be used together.

@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 
 pub type Names = BTreeSet<String>;
 
-/// The most characters of a secret's name that describe its purpose. The whole name may have 64 characters.
+/// Max characters of the descriptive part of a secret's name. The whole name is limited to 64.
 const LONGEST: usize = 36;
 
 /// The wildcard that covers a name. A wildcard stands for one label (RFC 9525, 6.3).
@@ -18,7 +18,7 @@ pub fn covers(names: &Names, name: &str) -> bool {
     names.contains(name) || wildcard(name).is_some_and(|wildcard| names.contains(&wildcard))
 }
 
-/// The names as one text, for a label and for users.
+/// Joins the names with commas, for labels and for display.
 pub fn title(names: &Names) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(",")
 }

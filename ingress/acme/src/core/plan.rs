@@ -14,7 +14,7 @@ use super::stock::{ByName, Order, Stock, Stored};
 use super::turns::{Try, Waiting, turns};
 use super::wanted::Wish;
 
-/// The most certificates whose renewal time is asked for in one pass.
+/// Max certificates whose renewal info is requested in one pass.
 const ASKED: usize = 5;
 
 pub struct Scene<'a> {
@@ -22,9 +22,9 @@ pub struct Scene<'a> {
     pub now: i64,
     /// Directory of the ACME server; `None`: nothing is ordered.
     pub server: Option<&'a str>,
-    /// The wanted certificates. No name is in two of them.
+    /// The desired certificates. No name is in two of them.
     pub wanted: &'a [Wish],
-    /// The orders that were lately sent to the server.
+    /// The orders that were recently sent to the server.
     pub tries: &'a [Try],
     pub stock: &'a Stock,
     pub renewals: &'a Renewals,
@@ -39,7 +39,7 @@ pub enum Step<'a> {
         id: &'a str,
         reason: &'static str,
     },
-    /// Store an order, to be placed at once.
+    /// Store an order, to be placed immediately.
     Begin { names: Names },
     /// Store these orders, and remove the failed order that they replace.
     Split {
@@ -49,13 +49,13 @@ pub enum Step<'a> {
     /// Place an order at the server. `replaces` is the id of the certificate that the order renews.
     Place {
         order: &'a Order,
-        /// The stack in whose share the order counts.
+        /// The stack whose quota the order counts against.
         owner: &'a str,
         replaces: Option<&'a str>,
     },
-    /// Go on with an order that the server has.
+    /// Continue an order that has been placed.
     Advance { order: &'a Order },
-    /// Ask when to renew.
+    /// Ask the server when to renew.
     Ask { secret: &'a str, certificate: &'a str },
 }
 
@@ -105,9 +105,9 @@ pub fn plan<'a>(scene: &Scene<'a>) -> Vec<Step<'a>> {
 struct Planner<'s, 'a> {
     scene: &'s Scene<'a>,
     certificates: ByName<'a>,
-    /// Ids of secrets: certificates for names that are wanted.
+    /// Secret ids of the certificates that cover a desired name.
     in_use: BTreeSet<&'a str>,
-    /// For each wanted name, the position of the wish that contains it.
+    /// For each desired name, the index of the desired certificate that contains it.
     wishes: BTreeMap<&'a str, usize>,
 }
 
@@ -137,7 +137,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         self.certificates.covering(name).map(|(stored, _)| stored)
     }
 
-    /// Whether a certificate has to be ordered now for a wanted name.
+    /// Whether a certificate must be ordered now for a desired name.
     fn is_missing(&self, name: &str) -> bool {
         self.scene.server.is_some() && !self.has(name, |stored| self.is_lasting(stored))
     }
@@ -146,7 +146,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         self.has(name, |stored| stored.acme.is_none())
     }
 
-    /// Sets of names that need an order. Names that are in one of `orders` are left out, so nobody waits for them.
+    /// Sets of names that need an order. Names that are already in one of `orders` are omitted, so the others do not wait for them.
     fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
         let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
         let sets = self.scene.wanted.iter().map(|wish| -> Names {
@@ -157,7 +157,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             .collect()
     }
 
-    /// The steps for those entries of `due` whose turn it is. Each entry is a set of names, with its stored order if there is any.
+    /// The steps for those entries of `due` that the rate limit admits. Each entry is a set of names, with its stored order if there is one.
     fn next(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
         let Scene {
             now,
@@ -192,7 +192,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         steps.collect()
     }
 
-    /// Whether a certificate for which `is_meant` is true covers the name.
+    /// Whether a valid certificate that satisfies `is_meant` covers the name.
     fn has(&self, name: &str, is_meant: impl Fn(&Stored) -> bool) -> bool {
         self.of(name)
             .any(|stored| self.is_valid(stored) && is_meant(stored))
@@ -214,8 +214,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             || certificate.is_ok_and(|certificate| self.scene.now < renew_at(certificate, window))
     }
 
-    /// Which orders go on, and which are given up. The parts of a split order come before the order itself, which is still there if
-    /// the last leader did not get to remove it.
+    /// Partitions the orders into those to continue and those to abandon. The parts of a split order take precedence over the original, which still exists if the previous leader did not remove it in time.
     fn orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.scene.stock.orders.iter().collect();
         orders.sort_by_key(|order| (!order.progress.is_under_way(), order.names.len(), &order.id));
@@ -231,8 +230,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         })
     }
 
-    /// Whether an order is still needed. A placed order continues while any of its names is needed, which avoids a second order for those
-    /// names. An order that is not placed yet must also lie within one wish.
+    /// Whether an order is still needed. A placed order continues while any of its names is needed, which avoids a second order for those names. An order that is not placed yet must also lie within one desired certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let wish = |name: &String| self.wishes.get(name.as_str());
         let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
@@ -250,7 +248,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             && (order.progress.is_under_way() || is_within())
     }
 
-    /// A new leader does not know yet that the server asked for an early renewal. It keeps the order until it has asked itself.
+    /// A new leader does not know yet whether the server requested an early renewal. It keeps the order until it has queried the server.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unasked = |stored: &Stored| {
             stored.version < order.version
@@ -264,8 +262,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         !self.has(name, |stored| self.is_lasting(stored) && !is_unasked(stored))
     }
 
-    /// Whether a certificate that Skep ordered can go: all gateways have better ones for its names, or it expired and nobody wants its
-    /// names.
+    /// Whether a certificate that Skep ordered can be removed: all gateways have better ones for its names, or it has expired and its names are no longer needed.
     fn is_left(&self, stored: &Stored) -> bool {
         let (Some(_), Ok(certificate)) = (&stored.acme, &stored.read) else {
             return false;
@@ -281,7 +278,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
     }
 
-    /// The certificates from the current ACME server, which knows no others.
+    /// The certificates issued by the current ACME server. It can be queried only about these.
     fn known(&self) -> impl Iterator<Item = (&'a Stored, &'a Certificate)> + use<'a> {
         let (server, stock) = (self.scene.server, self.scene.stock);
         let own = stock
@@ -299,7 +296,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         last.map(|(_, old)| old.id.as_str())
     }
 
-    /// Certificates about whose renewal the server has not been asked lately.
+    /// Queries for the certificates whose renewal info is missing or stale.
     fn unasked(&self) -> impl Iterator<Item = Step<'a>> {
         let Scene { now, renewals, .. } = *self.scene;
         let is_due = move |stored: &Stored| {

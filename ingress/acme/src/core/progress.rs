@@ -5,13 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::names::Names;
 
-/// The seconds from each failure to the next try. The last pause repeats. Let's Encrypt lets a name fail five times an hour.
+/// Seconds between retries of a failed order. The last value repeats. Let's Encrypt allows five failures per name and hour.
 const PAUSES: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
-/// The longest pause that a server may ask for, in seconds.
+/// The longest retry delay that a server may request, in seconds.
 const LONGEST: i64 = 7 * 24 * 3600;
 /// After this many failures, an order of several names is split. Both ports have been tried by then.
 const SPLIT_AFTER: u32 = 2;
-/// Characters of an error that are kept.
 const ERROR: usize = 1000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,16 +18,16 @@ const ERROR: usize = 1000;
 pub struct Progress {
     /// Directory of the ACME server.
     pub server: String,
-    /// The order's address at the server. Empty unless the order can still be finished.
+    /// The order's URL. Empty unless the order can still be finished.
     pub url: String,
-    /// The time of the last try, in Unix seconds. 0 before the first try.
+    /// The time of the last attempt, in Unix seconds. 0 before the first attempt.
     pub tried_at: i64,
     pub failures: u32,
-    /// Why the last try failed, in the server's words. Empty if the try did not fail.
+    /// The server's error message for the last attempt. Empty if it did not fail.
     pub error: String,
-    /// The earliest time for the next try, in Unix seconds.
+    /// The earliest time for the next attempt, in Unix seconds.
     pub next_at: i64,
-    /// The names that the server refused in the last try. Empty if the server named none. `None` if the failure was not about names.
+    /// The names that the server rejected in the last attempt. Empty if the server named none. `None` if the failure was not about names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Names>,
 }
@@ -54,14 +53,14 @@ impl Progress {
         }
     }
 
-    /// The progress after the order has failed. `asked_for` is the earliest time at which the server wants another try, in Unix seconds.
+    /// The progress after the order has failed. `asked_for` is the earliest retry time that the server requested, in Unix seconds.
     pub fn failed(&self, error: &str, now: i64, asked_for: Option<i64>) -> Progress {
         let pause = PAUSES[(self.failures as usize).min(PAUSES.len() - 1)];
         let asked_for = asked_for.unwrap_or(0).min(now + LONGEST);
         Progress {
             server: self.server.clone(),
             url: String::new(),
-            // An order that the server refused at once was a try, too.
+            // An order that the server rejected immediately also counts as an attempt.
             tried_at: if self.is_under_way() { self.tried_at } else { now },
             failures: self.failures.saturating_add(1),
             error: error.chars().take(ERROR).collect(),
@@ -70,9 +69,7 @@ impl Progress {
         }
     }
 
-    /// The orders that take the place of a failed order for `names`, so that names that fail hold up no others. Each refused name
-    /// waits alone, and the rest is tried at once. If the server did not say which names it refused, each half is tried.
-    /// Empty: the order stays as it is.
+    /// Splits a failed order for `names`, so that failing names do not block the others. Each rejected name gets its own order and keeps its backoff. The rest is retried immediately. If the server did not say which names it rejected, the set is halved. Returns an empty list if the order is not split.
     pub fn split(&self, names: &Names) -> Vec<(Names, Progress)> {
         let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER && !self.is_under_way();
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
@@ -121,7 +118,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever asks for a pause gets it, but not for ever.
+        /// A delay that the server requests is honoured, up to a limit.
         #[test]
         fn the_server_may_ask_for_more(failures in 0u32..1000, now in 0i64..4_000_000_000, asked in any::<i64>()) {
             let before = Progress { failures, ..Progress::default() };

@@ -7,14 +7,14 @@ use ring::digest::{SHA256, digest};
 
 use super::certificate::Certificate;
 
-/// What the ACME server said about certificates, by the id of their secret.
+/// The ACME server's renewal info for each certificate, by secret id.
 pub type Renewals = BTreeMap<String, Renewal>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// The window for the renewal, in Unix seconds. `None`: the server suggests no window.
     pub window: Option<(i64, i64)>,
-    /// Unix seconds from which the server is asked again.
+    /// When to query the server again, in Unix seconds.
     pub ask_at: i64,
 }
 

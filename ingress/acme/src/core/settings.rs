@@ -12,10 +12,10 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Let's Encrypt's server for tests. Browsers do not trust its certificates.
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
-/// An ACME server, and how this swarm speaks to it.
+/// An ACME server, and the settings for connecting to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// The address of the server's directory.
+    /// The URL of the server's directory.
     pub url: String,
     /// The contact address for the account. If empty, the server gets none.
     pub email: String,

@@ -13,7 +13,7 @@ use super::settings::{Policy, is_staging, policy};
 use super::stock::{ByName, IMPORTED, Known, Order, Stock, Stored, stock};
 use super::wanted::{Wish, table, wanted};
 
-/// Why a name has no order although certificates are ordered.
+/// Explains why a name has no order although ordering is enabled.
 const WAITS: &str = "it waits for its turn: orders are limited, and need a running gateway";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,11 +36,11 @@ pub struct Row {
     pub from: String,
     /// RFC 3339.
     pub expires: Option<String>,
-    /// `valid`, `expired`, `unreadable`, `ordered` (an order is under way), `failed` or `missing`.
+    /// `valid`, `expired`, `unreadable`, `ordered` (an order is in flight), `failed` or `missing`.
     pub state: String,
     /// What is wrong, for users.
     pub error: String,
-    /// RFC 3339: when a failed order is tried again.
+    /// When a failed order is retried, in RFC 3339.
     pub next: Option<String>,
 }
 
@@ -232,7 +232,7 @@ mod tests {
         );
     }
 
-    /// When a certificate is there, its order still is for a moment. One that renews a certificate is newer than that.
+    /// An order still exists for a moment after its certificate is stored. A renewal order is newer than the certificate.
     #[test]
     fn an_order_is_shown_until_its_certificate_is_there() {
         let names = from_title("shop.example.com");

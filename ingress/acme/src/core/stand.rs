@@ -9,15 +9,15 @@ use skep_orchestrator::state::{ClusterState, is_wanted, serves};
 use super::names::Names;
 use super::stock::Answer;
 
-/// The seconds after which an unfinished order is given up.
+/// Seconds after which an unfinished order is abandoned.
 pub const PATIENCE: i64 = 3600;
 
-/// What the server says of an order (RFC 8555, 7.1.6).
+/// An order's status at the server (RFC 8555, 7.1.6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stand {
-    /// The server will check these proofs, or is checking them.
+    /// The server will validate these challenges, or is validating them.
     Open(Vec<Proof>),
-    /// All names are proven, and the server waits for the public key.
+    /// All names are validated, and the server waits for the public key.
     Ready,
     Processing,
     /// The certificate can be fetched.
@@ -25,28 +25,28 @@ pub enum Stand {
     Failed(Refusal),
 }
 
-/// Why an order is lost.
+/// Why an order failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// In the server's words.
+    /// The server's error message.
     pub text: String,
-    /// The names that could not be proven; empty: the server does not say.
+    /// The names that failed validation. Empty if the server does not say.
     pub names: Names,
 }
 
-/// A domain, and the answer that proves that the swarm has it.
+/// A domain, and the challenge response that proves the swarm's control of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     pub domain: String,
-    /// RFC 8555, 8.1.
+    /// The key authorization (RFC 8555, 8.1).
     pub authorization: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Move<'a> {
-    /// Store these answers, so that the gateways get them.
+    /// Store these challenge responses, so that the gateways receive them.
     Post(Vec<&'a Proof>),
-    /// All gateways have the answers, so tell the server to check them.
+    /// All gateways have the responses, so ask the server to validate them.
     Tell,
     Finalize,
     Fetch,
@@ -83,8 +83,7 @@ pub fn next<'a>(stand: &'a Stand, answers: &[Answer], followed: Option<u64>) -> 
     }
 }
 
-/// The Raft index up to which every node with a gateway works by the state. Nodes that are down are not waited for. `None`: no gateway
-/// runs, so the ACME server would find nobody. `tables`: of [`skep_manager::Manage::tables`].
+/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if no gateway runs, so that validation would fail. `tables` comes from [`skep_control::Manage::tables`].
 pub fn followed(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state

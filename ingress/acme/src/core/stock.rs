@@ -5,7 +5,7 @@
 //! | `skep.gateway.certificate` | secret | a certificate with its key; the value is its title |
 //! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value is its names |
 //! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
-//! | `skep.gateway.challenge` | config | the answer for an ACME server; the value is the domain |
+//! | `skep.gateway.challenge` | config | the response to an ACME challenge; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
 //! | `skep.gateway.acme` | all of them | Skep created the object and will remove it; the value is the server, or `imported` |
 
@@ -104,7 +104,7 @@ pub struct Order {
     pub progress: Progress,
 }
 
-/// The stored answer to a challenge of an ACME server.
+/// A stored response to an ACME challenge.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The config's id.
@@ -139,7 +139,7 @@ pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
             });
         }
     }
-    // Only configs that Skep made count. Users look after their own configs.
+    // Only configs that Skep created count. Users manage their own configs.
     let configs = state
         .configs
         .values()

@@ -11,18 +11,17 @@ use super::wanted::Wish;
 const BURST: (usize, i64) = (20, 60);
 /// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt allows 300 in three hours.
 const BUDGET: (usize, i64) = (250, 3 * 3600);
-/// For this many orders that a stack has sent, it must leave one order of [`BUDGET`] to other stacks. A single stack can thus send 200.
+/// For every this many orders that a stack sends, it must leave one order of [`BUDGET`] to other stacks. A single stack can thus send 200.
 const SENT_FOR_ONE_LEFT: usize = 4;
-/// For each order that brought no certificate, a stack must leave this many orders to other stacks. A single stack can thus fail 84
-/// times.
+/// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single stack can thus fail 84 times.
 const LEFT_FOR_ONE_FAILED: usize = 2;
 
-/// An order that was sent to the server, whether the server took it or not.
+/// An order that was sent to the server, whether it was accepted or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Try {
     /// Unix seconds.
     pub at: i64,
-    /// The stack in whose share the order counts.
+    /// The stack whose quota the order counts against.
     pub owner: String,
     pub names: Names,
 }
@@ -33,7 +32,7 @@ pub struct Waiting<'a, T> {
     /// See [`Wish::owners`].
     pub owners: &'a BTreeSet<String>,
     pub failures: u32,
-    /// The order's names have had a certificate.
+    /// The order's names already had a certificate.
     pub is_renewal: bool,
     /// The order was chosen earlier, and already has its key.
     pub is_stored: bool,
@@ -43,7 +42,7 @@ pub struct Waiting<'a, T> {
 /// The part of [`BUDGET`] that one stack has used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Used {
-    /// Orders that have brought no certificate so far.
+    /// Orders that have not yielded a certificate so far.
     failed: usize,
     sent: usize,
 }
@@ -54,7 +53,7 @@ impl Try {
     }
 }
 
-/// The tries that a new leader can still see: the last one of each order, and one for each certificate.
+/// Reconstructs the attempts that a new leader can still see: the last one of each order, and one for each certificate.
 pub fn recalled(stock: &Stock, wanted: &[Wish]) -> Vec<Try> {
     let owners = wanted
         .iter()
@@ -80,7 +79,7 @@ pub fn recalled(stock: &Stock, wanted: &[Wish]) -> Vec<Try> {
     tries.collect()
 }
 
-/// The waiting orders that may be sent now, each with the stack that it counts against. The stack that has used least comes first.
+/// Selects the orders that may be sent now, each with the stack that it counts against. The stack with the lowest usage goes first.
 pub fn turns<'a, T>(
     mut waiting: Vec<Waiting<'a, T>>,
     tries: &[Try],

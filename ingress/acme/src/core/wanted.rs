@@ -21,8 +21,7 @@ const MOST: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wish {
     pub names: Names,
-    /// The stacks that want the certificate. A service without a stack counts as a stack. Only a wish with a single name can have several
-    /// owners.
+    /// The stacks that need the certificate. A service without a stack counts as a stack. Only a certificate with a single name can have several owners.
     pub owners: BTreeSet<String>,
 }
 
@@ -34,7 +33,7 @@ struct Asked {
     routed: Names,
 }
 
-/// The swarm's routers, without their tasks, on which no name depends. `None`: the gateway is off.
+/// Builds the routing table without backends, which do not affect the names. `None`: the gateway is off.
 pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
     let items = routes(state);
     let gateway = items.gateways.into_values().next()?;
@@ -66,7 +65,7 @@ fn hosts(items: BTreeMap<String, HostItem>) -> Hosts {
     items.into_iter().map(|(name, item)| (name, host(item))).collect()
 }
 
-/// The certificates that the routers want. No name is in two wishes.
+/// The certificates that the routers need. No name is in two of them.
 pub fn wanted(table: &Table) -> Vec<Wish> {
     let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
     for wanted in table.hosts_with_tls() {

@@ -20,13 +20,13 @@ use crate::core::stand::{Proof, Refusal, Stand};
 pub enum AcmeError {
     #[error("{text}")]
     Refused {
-        /// Last word of the problem's type, such as `rateLimited` (RFC 8555, 6.7).
+        /// The last segment of the problem type, such as `rateLimited` (RFC 8555, 6.7).
         kind: String,
         text: String,
         /// Unix seconds.
         retry_at: Option<i64>,
     },
-    /// The server said nothing that can be used.
+    /// The request failed without an ACME problem document.
     #[error("{operation} at {server}")]
     Failed {
         operation: &'static str,
@@ -44,7 +44,7 @@ impl AcmeError {
         matches!(self, AcmeError::Refused { kind, .. } if wanted.contains(&kind.as_str()))
     }
 
-    /// The server has no such account (any more).
+    /// Whether the account does not exist at the server.
     pub fn is_no_account(&self) -> bool {
         self.is(&["accountDoesNotExist"])
     }
@@ -78,14 +78,14 @@ pub struct Acme {
     server: Server,
     account: Account,
     http: Http,
-    /// The open orders, by address. Without this cache, each call would first ask for a nonce.
+    /// The open orders, by URL. Without this cache, each call would first request a nonce.
     orders: BTreeMap<String, Order>,
-    /// Addresses of orders whose challenges the server was told to look at.
+    /// URLs of the orders for which validation has been requested.
     told: BTreeSet<String>,
 }
 
 impl Acme {
-    /// Makes an account. The second value is what [`Acme::open`] needs: JSON with the account's key.
+    /// Creates an account. Also returns the credentials for [`Acme::open`]: JSON with the account's key.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -107,7 +107,7 @@ impl Acme {
     }
 
     /// # Errors
-    /// If the server cannot be reached, or what is stored is damaged.
+    /// If the server cannot be reached, or the stored credentials are corrupt.
     pub async fn open(server: &Server, stored: &[u8], clock: Clock) -> Result<Acme, AcmeError> {
         let http = Http::new(server.roots.as_deref(), clock)?;
         let credentials: AccountCredentials = serde_json::from_slice(stored).map_err(AcmeError::Account)?;
@@ -135,7 +135,7 @@ impl Acme {
         failed(operation, &self.server, &self.http)
     }
 
-    /// Places an order, and returns its address at the server. `replaces` is the id of the certificate that the order renews.
+    /// Places an order, and returns its URL. `replaces` is the id of the certificate that the order renews.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -153,7 +153,7 @@ impl Acme {
             .new_order(&order)
             .await
             .map_err(self.failed("order a certificate"));
-        // Not every server knows ARI, and none lets a certificate be replaced twice.
+        // Not every server supports ARI, and none lets a certificate be replaced twice.
         if replaces.is_some() && placed.as_ref().is_err_and(|error| !error.is(&["rateLimited"])) {
             let plain = NewOrder::new(&identifiers);
             placed = self
@@ -180,7 +180,7 @@ impl Acme {
         Ok(self.orders.entry(url.to_string()).or_insert(order))
     }
 
-    /// Asks how an order stands. `by_tls`: names are to be proven by tls-alpn-01 rather than http-01.
+    /// Fetches an order's status. `by_tls` prefers tls-alpn-01 to http-01.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -234,7 +234,7 @@ impl Acme {
         Ok(Stand::Open(proofs))
     }
 
-    /// Tells the server to look for the proofs of an order, once.
+    /// Asks the server to validate the order's challenges. Repeated calls do nothing.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -253,7 +253,7 @@ impl Acme {
             let kind = kind(&authorization.challenges, by_tls);
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
                 let told = challenge.set_ready().await.map_err(&failed);
-                // The server may have begun the check for an earlier leader. The next look shows the result.
+                // A previous leader may have started the validation already. The next poll shows the result.
                 if let Err(error) = told
                     && !error.is(&["malformed"])
                 {
@@ -285,14 +285,13 @@ impl Acme {
         chain.and_then(|chain| chain.ok_or_else(missing)).map_err(failed)
     }
 
-    /// Forgets what is remembered of an order that has ended.
+    /// Drops the cached state of an order that has ended.
     pub fn forget(&mut self, url: &str) {
         self.orders.remove(url);
         self.told.remove(url);
     }
 
-    /// The window in which the server wants a certificate to be renewed, and for how many seconds that answer holds. `None`: the server
-    /// does not support ARI.
+    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried again. `None`: the server does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -314,7 +313,7 @@ impl Acme {
     }
 }
 
-/// The kind of challenge that `by_tls` asks for, or the other kind if the server does not offer it.
+/// The challenge type that `by_tls` prefers, or the other type if the server does not offer it.
 fn kind(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
     let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
     if by_tls {
@@ -349,7 +348,7 @@ fn failed(
     }
 }
 
-/// The server's own words.
+/// The server's error message, including its subproblems.
 fn words(problem: &Problem) -> String {
     let detail = problem.detail.as_ref().or(problem.r#type.as_ref());
     let mut text = detail.cloned().unwrap_or_else(|| "no reason given".to_string());

@@ -25,7 +25,7 @@ struct Unexplained(StatusCode);
 pub struct Http {
     client: Client,
     clock: Clock,
-    /// When the server wants the next try, in Unix seconds. 0 if the last answer named no time.
+    /// The retry time that the server requested, in Unix seconds. 0 if the last response had none.
     retry_at: Arc<AtomicI64>,
 }
 
@@ -33,7 +33,7 @@ impl Http {
     /// `roots` is in PEM, and replaces the host's root certificates.
     ///
     /// # Errors
-    /// If there are no roots to check a server with.
+    /// There are no root certificates to verify a server with.
     pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, WebError> {
         Ok(Http {
             client: http_client::client(roots)?.https_only(true).build()?,
@@ -42,7 +42,7 @@ impl Http {
         })
     }
 
-    /// Unix seconds before which the server wants no other try, if its last answer was a refusal that said so.
+    /// The earliest retry time in Unix seconds, if the last response was an error that specified one.
     pub fn retry_at(&self) -> Option<i64> {
         Some(self.retry_at.load(Ordering::Relaxed)).filter(|at| *at != 0)
     }

@@ -50,8 +50,7 @@ impl Shelf {
             .propose_as_leader(Change::CreatePayload(change))
             .await
         {
-            // The name follows from the content, so the same object is stored already: by another leader, or by an attempt whose answer
-            // was lost.
+            // The name is derived from the content, so the same object is already stored: by another leader, or by an attempt whose response was lost.
             Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
             done => done.map(drop),
         }

@@ -90,7 +90,7 @@ mod tests {
         let seconds = Duration::from_secs;
         let mut sources = Sources::default();
         sources.note(2, advertised, Some(advertised), seconds(1));
-        // A node that this one has not been told of.
+        // A node that this node does not know.
         sources.note(3, away, None, seconds(1));
         assert!(sources.troubles(BTreeMap::new(), seconds(1)).is_empty());
         sources.note(2, away, Some(advertised), seconds(2));

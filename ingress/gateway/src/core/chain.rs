@@ -16,8 +16,7 @@ pub struct Chain {
     trusted: Trusted,
 }
 
-/// A request on its way through the middlewares. Keep this value until the client has the whole answer, because `inflightreq` counts the
-/// request that long.
+/// The state of one request in the chain. Keep this value until the client has the complete response, because `inflightreq` counts the request until it is dropped.
 #[derive(Debug, Default)]
 pub struct Run {
     chain: Chain,
@@ -29,14 +28,14 @@ pub struct Run {
     answer: Option<Option<Answer>>,
 }
 
-/// What is to be done next.
+/// What the caller must do next.
 #[derive(Debug)]
 pub enum Step {
-    /// The client gets this answer.
+    /// Send this response to the client.
     Reply(Reply),
-    /// Ask, call [`Run::answered`], and then [`Run::next`] again.
+    /// Send this subrequest, pass its response to [`Run::answered`], and then call [`Run::next`] again.
     Ask(Question),
-    /// The request goes to a task.
+    /// Forward the request to a task, with these changes.
     Forward(Changes),
 }
 
@@ -48,7 +47,7 @@ impl Chain {
         }
     }
 
-    /// A chain that answers 503 to everybody.
+    /// Returns a chain that responds to every request with 503.
     pub fn closed() -> Chain {
         Chain::new(vec![Arc::new(Closed)], Trusted::default())
     }
@@ -60,13 +59,12 @@ impl Chain {
         }
     }
 
-    /// Whether the chain lets only some clients pass.
+    /// Whether the chain restricts which clients may pass.
     pub fn guards(&self) -> bool {
         self.middlewares.iter().any(|middleware| middleware.guards())
     }
 
-    /// Whether [`Run::next`] has to check a password, which takes from milliseconds to half a second. Such a call belongs on a thread
-    /// that serves nobody else. False once the password is known to be right.
+    /// Whether [`Run::next`] has to check a password, which takes from milliseconds to half a second. Such a call must run on a blocking thread. False once the password is known to be right.
     pub fn is_slow(&self, request: &Request<'_>) -> bool {
         self.middlewares
             .iter()
@@ -116,12 +114,12 @@ impl Run {
         Step::Forward(std::mem::take(&mut self.changes))
     }
 
-    /// Stores the answer to a [`Step::Ask`]. `None`: nobody answered.
+    /// Stores the response to a [`Step::Ask`]. `None` means that the subrequest got no response.
     pub fn answered(&mut self, answer: Option<Answer>) {
         self.answer = Some(answer);
     }
 
-    /// The changes to an answer with this head. The answer is the task's, or the gateway's 502, 503 or 504 in its place.
+    /// Returns the changes to apply to a response with this status and these headers. The response is the task's, or the gateway's own 502, 503 or 504.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
         let mut passed = Passed {
             status,
@@ -129,14 +127,14 @@ impl Run {
             notes: &self.notes,
             changes: ResponseChanges::default(),
         };
-        // The last middleware that saw the request sees the answer first.
+        // The last middleware that saw the request sees the response first.
         for middleware in self.chain.middlewares[..self.passed].iter().rev() {
             middleware.response(&mut passed);
         }
         passed.changes
     }
 
-    /// Gives tasks the path as the rules saw it (see [`path`]). Returns false for a path that no rule accepts.
+    /// Normalizes the path, so that tasks get the same path that the rules matched (see [`path`]). Returns false for a path that no rule accepts.
     fn clean_path(&mut self, request: &Request<'_>) -> bool {
         let written = request.path_and_query;
         let Some(clean) = path::clean(written.path()) else {
@@ -148,7 +146,7 @@ impl Run {
         true
     }
 
-    /// Lets the earlier middlewares change a middleware's reply, as they would change a task's answer.
+    /// Lets the earlier middlewares change a middleware's reply, as they would change a task's response.
     fn finish(&self, mut reply: Reply) -> Reply {
         if self.passed == 0 {
             return reply;

@@ -1,4 +1,4 @@
-//! Decides which answers the `compress` middleware compresses, and adjusts their headers.
+//! Decides which responses the `compress` middleware compresses, and adjusts their headers.
 
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY,
@@ -8,9 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use super::framing;
 use super::request::HeaderEdit;
 
-/// The smallest answer that is compressed, in bytes, as in Traefik. Shorter answers fit into one packet anyway.
+/// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet anyway.
 const WORTH_IT: u64 = 1024;
-/// Endings of the types outside `text/` that are not compressed already.
+/// Suffixes of the content types outside `text/` that are not already compressed.
 const LOOSE: [&str; 11] = [
     "json",
     "xml",
@@ -25,7 +25,7 @@ const LOOSE: [&str; 11] = [
     "protobuf",
 ];
 
-/// Whether the client of a request takes gzip.
+/// Whether the client accepts gzip, according to its request headers.
 pub fn accepts_gzip(request: &HeaderMap) -> bool {
     items(request, ACCEPT_ENCODING).any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
@@ -36,16 +36,16 @@ pub fn accepts_gzip(request: &HeaderMap) -> bool {
     })
 }
 
-/// Whether an answer is compressed for the clients that take gzip.
+/// Whether a response should be compressed for clients that accept gzip.
 pub fn is_worth_it(status: StatusCode, answer: &HeaderMap) -> bool {
     let kind = answer
         .get(CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok()?.split(';').next());
     let kind = kind.unwrap_or_default().trim().to_ascii_lowercase();
-    // Events are small, and would hold a compressor for hours. gRPC has its own compression.
+    // Server-sent events are small, and would hold a compressor for hours. gRPC has its own compression.
     let is_excluded = kind == "text/event-stream" || kind.starts_with("application/grpc");
     let is_loose = kind.starts_with("text/") || LOOSE.iter().any(|end| kind.ends_with(end));
-    // A range counts the bytes of the uncompressed file.
+    // Skip responses without a body, and 206: a range refers to the bytes of the uncompressed file.
     !matches!(status.as_u16(), ..200 | 204 | 206 | 304)
         && framing::size(answer).is_none_or(|size| size >= WORTH_IT)
         && is_loose
@@ -54,7 +54,7 @@ pub fn is_worth_it(status: StatusCode, answer: &HeaderMap) -> bool {
         && !items(answer, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
 }
 
-/// The changes to the head of an answer that [`is_worth_it`]. Caches must know that other clients may get other bytes.
+/// Returns the header changes for a response that passes [`is_worth_it`]. `Vary` is always set, because caches must know that other clients may get other bytes.
 pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
     if !items(answer, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
@@ -66,7 +66,7 @@ pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
             HeaderEdit::Remove(CONTENT_LENGTH),
             HeaderEdit::Remove(ACCEPT_RANGES),
         ]);
-        // A strong tag promises the very same bytes.
+        // Weaken the ETag, because a strong one promises identical bytes.
         let strong = answer.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
         let weak = strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok());
         edits.extend(weak.map(|weak| HeaderEdit::Set(ETAG, weak)));

@@ -37,12 +37,12 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
-/// Where a request came from, as its connection shows it.
+/// The origin of a request, as seen from its connection.
 pub struct Origin<'a> {
-    /// Address of the other end of the connection.
+    /// The address of the connection's remote end.
     pub peer: &'a HeaderValue,
     pub is_tls: bool,
-    /// Name of this gateway.
+    /// The name of this gateway.
     pub server: &'a HeaderValue,
 }
 
@@ -97,7 +97,7 @@ pub fn stamp(headers: &mut HeaderMap, origin: &Origin<'_>) {
     }
 }
 
-/// Whether the client spoke TLS with a proxy in front of the gateway, by what that proxy says.
+/// Whether `X-Forwarded-Proto` says that the client used TLS with a proxy in front of the gateway.
 pub fn claims_https(headers: &HeaderMap) -> bool {
     let scheme = headers.get(FORWARDED_PROTO).map(HeaderValue::as_bytes);
     matches!(scheme, Some(b"https" | b"wss"))
@@ -111,7 +111,7 @@ pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> 
     let path = headers.get(FORWARDED_FOR).and_then(|path| path.to_str().ok());
     let mut client = peer;
     for hop in path.unwrap_or_default().rsplit(',') {
-        // Nothing before an entry that is no address can be trusted.
+        // An entry that is not an address ends the search, because nothing before it can be trusted.
         let Ok(address) = hop.trim().parse::<IpAddr>() else {
             break;
         };
@@ -179,8 +179,7 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Puts the client's wish for an upgrade back into an HTTP/1 request for the task. pingora keeps it only for WebSocket, but
-/// `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
+/// Restores the client's `Upgrade` header in an HTTP/1 request to the task. pingora keeps it only for WebSocket, but `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
 ///
 /// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has seen.
 pub fn renew_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
@@ -197,7 +196,7 @@ pub fn renew_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
     }
 }
 
-/// Whether this is the name of one protocol, and not of HTTP or TLS.
+/// Whether `name` is a single protocol name other than HTTP or TLS.
 fn is_other_protocol(name: &[u8]) -> bool {
     let name = name.to_ascii_lowercase();
     name.first().is_some_and(u8::is_ascii_alphabetic)
@@ -209,19 +208,19 @@ fn is_other_protocol(name: &[u8]) -> bool {
             .any(|start| name.starts_with(start.as_bytes()))
 }
 
-/// Gives a task's answer a form that a client of HTTP/1 can read, whichever version the task speaks.
+/// Adapts a task's response so that an HTTP/1 client can read it, whichever version the task speaks.
 pub fn adapt_answer(response: &mut ResponseHeader, client: Version) {
-    // Browsers ignore chunks in an answer of HTTP/1.0.
+    // Browsers ignore chunked encoding in an HTTP/1.0 response.
     if response.version == Version::HTTP_10 {
         response.set_version(Version::HTTP_11);
     }
-    // A client of HTTP/1.0, such as nginx as a proxy, knows no chunks. The end of the connection ends its answer.
+    // An HTTP/1.0 client, such as nginx as a proxy, does not support chunked encoding. Closing the connection ends its response instead.
     if client == Version::HTTP_10 && response.remove_header(&TRANSFER_ENCODING).is_some() {
         response.remove_header(&CONTENT_LENGTH);
     }
 }
 
-/// Removes the hop-by-hop headers from a task's answer.
+/// Removes the hop-by-hop headers from a task's response.
 pub fn end_answer(response: &mut ResponseHeader) {
     let options = response.headers.get_all(CONNECTION).iter();
     let options = options.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -236,13 +235,13 @@ pub fn end_answer(response: &mut ResponseHeader) {
     }
 }
 
-/// Whether a request wants to become a WebSocket.
+/// Whether a request asks for a WebSocket upgrade.
 pub fn is_websocket(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(UPGRADE);
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Removes what a request claims about its origin, unless a trusted proxy sent it.
+/// Removes a request's forwarding headers, unless a trusted proxy sent it.
 ///
 /// Names with underscores are always removed, because CGI programs read `X_Real_Ip` as `X-Real-Ip`.
 pub fn remove_claims(headers: &mut HeaderMap, is_trusted: bool) {

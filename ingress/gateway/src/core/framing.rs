@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Version};
 use pingora_http::RequestHeader;
 use pingora_http::authority::{RawTargetAuthority, raw_target_authority};
 
-/// What is wrong with a request, for the log.
+/// Returns the reason to reject a request, for the log, or `None` if the request is valid.
 ///
 /// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because pingora drops a
 /// `Content-Length` beside `Transfer-Encoding`.
@@ -75,7 +75,7 @@ pub fn normalize(request: &mut RequestHeader) -> Result<(), &'static str> {
     request.insert_header(HOST, host).map_err(failed)
 }
 
-/// The name in the `Host` header: in lower case, without port, and without the dot that may end it. Empty if there is none.
+/// Returns the name in the `Host` header, in lower case and without a port or trailing dot. Empty if there is none.
 pub fn host(headers: &HeaderMap) -> Cow<'_, str> {
     let host = headers
         .get(HOST)
@@ -93,7 +93,7 @@ pub fn host(headers: &HeaderMap) -> Cow<'_, str> {
     }
 }
 
-/// What `Content-Length` says.
+/// Returns the value of `Content-Length`.
 pub fn size(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }

@@ -21,15 +21,15 @@ pub use routers::{Link, RouterSpec, TlsSpec};
 pub use sort::{MiddlewareSpec, sort};
 pub use targets::{Scheme, Sticky, TargetSpec};
 
-/// What the labels of one service ask for.
+/// The parsed labels of one service.
 #[derive(Debug)]
 pub struct Asked {
     pub exposure: Exposure,
     /// The service has a label `traefik.enable` that is not true, or a misspelt one.
     pub is_disabled: bool,
-    /// Value of `traefik.constraint-label`.
+    /// The value of `traefik.constraint-label`.
     pub constraint: Option<String>,
-    /// Requests go to the virtual IP (`traefik.swarm.lbswarm`).
+    /// Whether requests go to the virtual IP (`traefik.swarm.lbswarm`).
     pub by_vip: bool,
     pub routers: Vec<Arc<RouterSpec>>,
     pub targets: Vec<TargetSpec>,
@@ -40,7 +40,7 @@ pub struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exposure {
     Yes,
-    /// `traefik.enable=false`, or no label that asks for a route.
+    /// The service has `traefik.enable=false`, or no label that asks for a route.
     No,
     /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the gateway is strict.
     Implied,
@@ -53,7 +53,7 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
     let mut problems = sorted.problems;
     let name = normalize(service);
     let old = v1::translate(&name, labels, !sorted.routers.is_empty());
-    // `traefik.enabled=false` must not open a service.
+    // A typo such as `traefik.enabled=false` must not expose a service.
     let is_misspelt = |key: &String| {
         let key = key.to_lowercase();
         key.starts_with("traefik.enabl") && key != "traefik.enable"
@@ -88,7 +88,7 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
     };
     problems.extend(old);
     if exposure == Exposure::No {
-        // Nobody asked the gateway about this service.
+        // The service does not use the gateway, so report no problems.
         problems.clear();
     }
     for problem in &mut problems {

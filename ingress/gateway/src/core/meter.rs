@@ -24,7 +24,7 @@ pub struct Meter {
 #[derive(Debug, Default)]
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,
-    /// For requests that no router takes.
+    /// The counters for requests that match no router.
     pub others: Meter,
 }
 
@@ -56,7 +56,7 @@ impl Meter {
         add(&self.sent, sent);
     }
 
-    /// What was counted since the last call, if anything.
+    /// Returns the counts since the last call, or `None` if all are zero.
     fn take(&self) -> Option<Counts> {
         let take = |counter: &AtomicU64| match counter.load(Ordering::Relaxed) {
             0 => 0,
@@ -83,7 +83,7 @@ impl Meters {
         routers.entry(name).or_default().clone()
     }
 
-    /// What was counted since the last call. The caller must keep the result until the agent has received it.
+    /// Returns the counts since the last call. The caller must keep the result until the agent has received it.
     pub fn take(&self) -> Vec<Counted> {
         let others = self.others.take().map(|counts| Counted {
             counts,
@@ -92,7 +92,7 @@ impl Meters {
         let mut counted = Vec::from_iter(others);
         let mut routers = self.routers.lock();
         routers.retain(|name, meter| {
-            // Check this before reading the meter: a meter without another handle counts nothing more.
+            // Check this before reading the meter: if no other handle exists, no count can be added after the read.
             let is_in_use = Arc::get_mut(meter).is_none();
             counted.extend(meter.take().map(|counts| Counted {
                 router: name.router.clone(),
@@ -128,7 +128,7 @@ mod tests {
         assert!(meters.take().is_empty());
     }
 
-    /// Its last request may take longer than the router is there.
+    /// A router's last request may outlive the router.
     #[test]
     fn a_router_that_goes_is_counted_to_its_end() {
         let meters = Meters::default();

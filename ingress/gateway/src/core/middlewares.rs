@@ -54,7 +54,7 @@ const KINDS: &[(&str, Build)] = &[
 /// Builds a middleware from its labels `traefik.http.middlewares.NAME.*`.
 ///
 /// # Errors
-/// What is wrong, for users.
+/// Returns a message for users if the labels are invalid.
 pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let kind = kind(fields)?;
     let Some((_, build)) = KINDS.iter().find(|(name, _)| *name == kind) else {
@@ -75,7 +75,7 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
     }
 }
 
-/// The middleware's kind, which follows its name in the labels: `basicauth`.
+/// Returns the middleware's kind, such as `basicauth`. In the labels, it follows the middleware's name.
 pub fn kind(fields: &Fields) -> Result<String, String> {
     let mut kinds: Vec<&str> = fields.keys().filter_map(|key| key.split('.').next()).collect();
     kinds.dedup();

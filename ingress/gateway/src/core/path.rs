@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 /// The path of one request, as rules see it.
 #[derive(Debug)]
 pub struct Reading<'a> {
-    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo bar`)`` takes `/foo%20bar`.
+    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo bar`)`` matches `/foo%20bar`.
     pub exact: Cow<'a, str>,
     loose: OnceCell<Option<String>>,
 }
@@ -34,7 +34,7 @@ impl<'a> Reading<'a> {
         })
     }
 
-    /// The path as the most careless server reads it. See [`loosen`].
+    /// Returns the path as the most lenient server would interpret it. See [`loosen`].
     pub fn loose(&self) -> &str {
         let loose = self.loose.get_or_init(|| match loosen(&self.exact) {
             Cow::Borrowed(_) => None,
@@ -44,10 +44,9 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// Decodes letters, digits and `-._~`, writes other codes in upper case, and resolves `.`, `..` and `//` (RFC 3986, 6.2.2).
+/// Decodes letters, digits and `-._~`, writes other percent escapes in upper case, and resolves `.`, `..` and `//` (RFC 3986, 6.2.2).
 ///
-/// `None` if `..` is hidden, as in `/a/..%2fb`, `/a/..\b` or `/a/..;/b`: some servers leave `/a` then, and others do not. `None`,
-/// too, if a code is broken, as in `/%zz`, which Traefik answers with 400.
+/// Returns `None` if the path has a disguised `..`, as in `/a/..%2fb`, `/a/..\b` or `/a/..;/b`, because some servers resolve it and others do not. Also returns `None` for an invalid escape such as `/%zz`, which Traefik rejects with 400.
 pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     let bytes = path.as_bytes();
     let is_suspect = |at: usize| match bytes[at] {
@@ -77,7 +76,7 @@ pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     })
 }
 
-/// The path as read by a server that decodes everything, takes `\` for `/`, drops what follows a `;`, and ignores case.
+/// Returns the path as seen by a server that decodes everything, treats `\` as `/`, drops what follows a `;`, and ignores case.
 pub fn loosen(path: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| !byte.is_ascii_uppercase() && !matches!(byte, b'%' | b'\\' | b';');
     if path.bytes().all(is_plain) {
@@ -91,7 +90,7 @@ pub fn loosen(path: &str) -> Cow<'_, str> {
     Cow::Owned(resolve(&segments.join("/")).to_lowercase())
 }
 
-/// The rest of `path` behind `prefix`, which is not encoded.
+/// Returns the rest of the percent-encoded `path` after `prefix`. `prefix` is not encoded.
 pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let mut rest = path.as_bytes();
     for wanted in prefix.bytes() {
@@ -104,7 +103,7 @@ pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.get(path.len() - rest.len()..)
 }
 
-/// `path`, which may hold any characters, with another request's query.
+/// Percent-encodes `path`, which may hold any characters, and appends `query`.
 pub fn with_query(path: &str, query: Option<&str>) -> Option<PathAndQuery> {
     // `%` is not in this set, because parts of the path may be encoded already.
     const ESCAPED: &AsciiSet = &CONTROLS
@@ -127,7 +126,7 @@ pub fn with_query(path: &str, query: Option<&str>) -> Option<PathAndQuery> {
     PathAndQuery::try_from(text).ok()
 }
 
-/// Decodes all percent codes, except those of bytes for which `is_kept` is true. Kept codes are written in upper case.
+/// Decodes all percent escapes, except those of bytes for which `is_kept` is true. Kept escapes are written in upper case.
 pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
@@ -145,7 +144,7 @@ pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&decoded).into_owned())
 }
 
-/// The first decoded byte, and the length of its text: 3 for `%41`. A `%` that begins no code stands for itself.
+/// Returns the first decoded byte and its encoded length (3 for `%41`). A `%` that starts no valid escape stands for itself.
 fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
     match (text.first()?, digit(1), digit(2)) {
@@ -154,7 +153,7 @@ fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     }
 }
 
-/// Whether a `%` begins no code, as in `/%zz`. Decoding its neighbours could turn such a `%` into a code: `/%%32%65`.
+/// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding its neighbours could turn such a `%` into an escape: `/%%32%65`.
 fn has_broken_code(mut path: &[u8]) -> bool {
     while let Some((byte, length)) = first_byte(path) {
         if byte == b'%' && length == 1 {
@@ -187,7 +186,7 @@ fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
 }
 
-/// RFC 3986, 2.2, and `%`.
+/// Whether a byte is reserved according to RFC 3986, 2.2, or is `%`.
 fn is_reserved(byte: u8) -> bool {
     b":/?#[]@!$&'()*+,;=%".contains(&byte)
 }
@@ -231,7 +230,7 @@ mod tests {
         }
     }
 
-    /// Traefik passes these on.
+    /// Traefik forwards these paths.
     #[test]
     fn a_hidden_way_up_is_refused() {
         for path in [

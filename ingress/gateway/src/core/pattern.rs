@@ -6,11 +6,11 @@ use regex::{Regex, RegexBuilder};
 
 use translate::translate;
 
-/// The largest compiled expression, in bytes. A larger expression is most likely a mistake, such as `(a{1000}){1000}`.
+/// Max size of a compiled expression, in bytes. A larger expression is most likely a mistake, such as `(a{1000}){1000}`.
 const SIZE_LIMIT: usize = 1 << 20;
 
 /// # Errors
-/// What is wrong with the pattern, for users.
+/// Returns a message for users if the pattern is invalid or too large.
 pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
     let built = RegexBuilder::new(&translate(pattern))
         .case_insensitive(ignores_case)
@@ -19,7 +19,7 @@ pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
     built.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => format!("the regular expression `{pattern}` is too large"),
         error => {
-            // The crate's message draws the place in several lines; the last one says what is wrong.
+            // The crate's message spans several lines to mark the position. The last line describes the error.
             let text = error.to_string();
             let last = text
                 .lines()

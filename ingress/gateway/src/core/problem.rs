@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub grade: Grade,
-    /// Name of the service that has the label. Empty for a label of the gateway.
+    /// The name of the service that has the label. Empty for a label of the gateway.
     pub service: String,
     /// The label's key as the user wrote it.
     pub label: String,
-    /// A sentence without a full stop.
+    /// The description, as a sentence without a full stop.
     pub text: String,
     /// Labels to write instead, as `KEY=VALUE`.
     pub instead: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Problem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Grade {
-    /// All works. The label is not needed, or does less than it does in Traefik.
+    /// Everything works. The label is not needed, or does less than it does in Traefik.
     Note,
     /// The label works for now, but should be written in another way.
     Warning,

@@ -8,16 +8,16 @@ use ppp::{v1, v2};
 pub const MAX_LEN: usize = 4096;
 const V1_PREFIX: &[u8] = b"PROXY ";
 const V1_MAX_LEN: usize = 107;
-/// The fixed part of version 2, which ends with the length of the rest.
+/// The length of the fixed part of a version 2 header. That part ends with the length of the rest.
 const V2_FIXED_LEN: usize = 16;
 
 /// The meaning of a connection's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preamble {
     Incomplete,
-    /// The bytes belong to HTTP or TLS.
+    /// There is no header: the bytes belong to HTTP or TLS.
     Absent,
-    /// A balancer's health check names no client.
+    /// A complete header of `len` bytes. `client` is `None` for a load balancer's health check.
     Header {
         len: usize,
         client: Option<IpAddr>,
@@ -35,7 +35,7 @@ pub enum Error {
 }
 
 /// # Errors
-/// When the bytes begin like a header, but are not a valid one.
+/// Fails if the bytes begin like a header, but are not a valid one.
 pub fn parse(bytes: &[u8]) -> Result<Preamble, Error> {
     if bytes.starts_with(V1_PREFIX) {
         parse_v1(bytes)

@@ -9,9 +9,9 @@ use super::table::{State, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Sorted by service and name.
+    /// The routers, sorted by service and name.
     pub routers: Vec<Row>,
-    /// Sorted by service, the gravest problem first. Notes are shown only on request.
+    /// The problems, sorted by service, with the most severe first. Notes are shown only on request.
     pub problems: Vec<Problem>,
 }
 
@@ -23,27 +23,27 @@ pub struct Row {
     pub rule: String,
     /// The entry points in the router's label. If empty, the defaults apply.
     pub entry_points: Vec<String>,
-    /// The router takes only HTTPS.
+    /// Whether the router accepts only HTTPS.
     pub tls: bool,
-    /// `http`, `https`, both or none.
+    /// The ports that the router listens on: `http`, `https`, both or none.
     pub ports: Vec<String>,
-    /// The router's service has no label `traefik.enable`, so a strict gateway does not serve the router.
+    /// Whether the router's service lacks the label `traefik.enable`. A strict gateway does not serve such a router.
     pub implied: bool,
     pub middlewares: Vec<String>,
-    /// `serves`; `closed: REASON` for a router that answers 503; or `not served: REASON` for a router that takes no requests.
+    /// One of `serves`, `closed: REASON` (the router responds with 503) and `not served: REASON` (the router takes no requests).
     pub state: String,
 }
 
-/// A router on HTTPS. Whichever resolver its labels name means the gateway's ACME account.
+/// The host names of a router on HTTPS, which need certificates. Any resolver in its labels means the gateway's ACME account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
     pub router: String,
     pub service: String,
-    /// Empty: the service is in no stack.
+    /// The service's stack. Empty if it is in none.
     pub stack: String,
     /// The names that a certificate can be ordered for, in lower case.
     pub names: Vec<String>,
-    /// The names are those of `tls.domains`, which asks for one certificate with all of them.
+    /// Whether the names come from `tls.domains`, which asks for a single certificate for all of them.
     pub is_one: bool,
     /// Those of `names` that the router's rule may match.
     pub routed: Vec<String>,
@@ -52,7 +52,7 @@ pub struct Wanted {
 }
 
 impl Row {
-    /// Whether the router takes requests, even if only to answer 503.
+    /// Whether the router takes requests, even if only to respond with 503.
     pub fn is_there(&self) -> bool {
         !self.state.starts_with("not served")
     }
@@ -121,8 +121,7 @@ impl Table {
         errors
     }
 
-    /// The names of each router on HTTPS that serves, is closed, or only conflicts with another service's router. Several routers can
-    /// have the same host name.
+    /// Returns the host names of each HTTPS router that serves, is closed, or only conflicts with another service's router. Several routers can have the same host name.
     pub fn hosts_with_tls(&self) -> Vec<Wanted> {
         let is_there = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self

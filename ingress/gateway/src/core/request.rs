@@ -1,4 +1,4 @@
-//! A request and an answer, as rules and middlewares see them.
+//! Requests and responses, as rules and middlewares see them.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 
 use crate::feed::Host;
 
-/// What rules and middlewares look at.
+/// The parts of a request that rules and middlewares inspect.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub method: &'a Method,
@@ -21,12 +21,12 @@ pub struct Request<'a> {
     pub path_and_query: &'a PathAndQuery,
     /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a trusted proxy.
     pub headers: &'a HeaderMap,
-    /// The other end of the connection: with another proxy in front, that proxy.
+    /// The remote address of the connection. If there is another proxy in front, this is that proxy's address.
     pub client: IpAddr,
     pub is_tls: bool,
 }
 
-/// An answer that the gateway gives by itself.
+/// A response that the gateway generates itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub status: StatusCode,
@@ -44,32 +44,32 @@ pub enum HeaderEdit {
     Remove(HeaderName),
 }
 
-/// What becomes of a request on its way to a task.
+/// The changes to apply to a request before it is sent to a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Replaces the client's target.
+    /// If set, replaces the client's request target.
     pub path_and_query: Option<PathAndQuery>,
-    /// Applied in this order.
+    /// The header edits, in the order in which they are applied.
     pub headers: Vec<HeaderEdit>,
-    /// Largest body in bytes; a larger one is answered with 413.
+    /// Max size of the request body in bytes. A larger request gets 413.
     pub max_body: Option<u64>,
-    /// Largest body of the answer in bytes; in place of a larger one, the client gets 500.
+    /// Max size of the response body in bytes. For a larger response, the client gets 500 instead.
     pub max_answer: Option<u64>,
-    /// How often the request may go to another task if one does not take it.
+    /// How many times the request may be retried on another task if a task does not accept it.
     pub attempts: u32,
-    /// The answer may be compressed.
+    /// Whether the response may be compressed.
     pub compress: bool,
 }
 
-/// What becomes of a task's answer on its way to the client.
+/// The changes to apply to a task's response before it is sent to the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResponseChanges {
     pub headers: Vec<HeaderEdit>,
-    /// The client gets the body of this page, with the task's status (`errors`).
+    /// If set, the client gets the body of this page, with the task's status (the `errors` middleware).
     pub page: Option<Page>,
 }
 
-/// A page of another service.
+/// An error page that another service serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The service's key for [`super::table::Table::target`].
@@ -78,17 +78,17 @@ pub struct Page {
     pub path: String,
 }
 
-/// A request that a middleware wants answered before it decides (`forwardauth`).
+/// A request that a middleware sends before it decides (`forwardauth`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
     pub method: Method,
     pub uri: Uri,
-    /// What the host of `uri` stands for in the swarm. `None`: the host is an address, or a name outside of the swarm.
+    /// What the host of `uri` resolves to in the swarm. `None` if the host is an address, or a name outside the swarm.
     pub host: Option<Arc<Host>>,
     pub headers: HeaderMap,
 }
 
-/// The answer to a [`Question`].
+/// The response to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub status: StatusCode,
@@ -104,7 +104,7 @@ impl Request<'_> {
             .get(HOST)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        // If the request line has a host, it counts, and the header may differ (RFC 9112, 3.2.2).
+        // A host in the request line takes precedence, and the header may differ from it (RFC 9112, 3.2.2).
         let port = written
             .get(self.host.len()..)
             .filter(|port| port.is_empty() || port.starts_with(':'));

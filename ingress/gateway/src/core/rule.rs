@@ -14,7 +14,7 @@ pub use matcher::{HostKey, Subject, network};
 use syntax::Expression;
 pub use translate::Syntax;
 
-/// A rule that can be compared with requests.
+/// A compiled rule that can be matched against requests.
 #[derive(Debug)]
 pub struct Rule {
     tree: Node,
@@ -22,7 +22,7 @@ pub struct Rule {
     names: Vec<String>,
 }
 
-/// `!` stands only at matchers, as `!(a && b)` is `!a || !b`.
+/// A node of the rule's tree. Negations are pushed down to the matchers, so `!(a && b)` becomes `!a || !b`.
 #[derive(Debug)]
 enum Node {
     Is(Matcher),
@@ -31,12 +31,12 @@ enum Node {
     Any(Vec<Node>),
 }
 
-/// How a rule treats a path that some servers read as another one. See [`super::path`].
+/// How a rule treats a path that some servers interpret as a different path. See [`super::path`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Care {
-    /// As Traefik does, but a path that a `!PathPrefix` may mean is left out.
+    /// Matches like Traefik, except that a negated matcher such as `!PathPrefix` also excludes other spellings of its path.
     Open,
-    /// For a router that guards its service: it takes all paths that may be its own.
+    /// For a router with access control. Matches every path that a server might interpret as a matching one.
     Guarded,
 }
 
@@ -44,7 +44,7 @@ impl Rule {
     /// Compiles a rule. For a rule in v2's syntax, also returns its text in v3's syntax.
     ///
     /// # Errors
-    /// What is wrong and where, for users.
+    /// Returns a message for users that says what is wrong and where.
     pub fn read(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
         let written = syntax::parse(text)?;
         let modern = translate::to_v3(&written, syntax);
@@ -83,7 +83,7 @@ impl Rule {
         self.tree.matches(subject, care)
     }
 
-    /// The only hosts that the rule can match. `None`: the rule may match any host.
+    /// Returns the only hosts that the rule can match, or `None` if it may match any host.
     pub fn hosts(&self) -> Option<&BTreeSet<HostKey>> {
         self.hosts.as_ref()
     }

@@ -16,11 +16,11 @@ use crate::feed::Labels;
 pub struct Settings {
     /// The port of each entry point, by name in lower case. Routers on an entry point with `None` are not served.
     entry_points: BTreeMap<String, Option<Port>>,
-    /// Only services with this `traefik.constraint-label` are served.
+    /// If set, only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
-    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True if the label is absent.
+    /// Whether only services with `traefik.enable=true` or `skep.http.*` are served. The default is true.
     pub is_strict: bool,
-    /// A request over HTTP is redirected if only a router with TLS takes it.
+    /// Whether an HTTP request is redirected to HTTPS if only a router with TLS matches it.
     pub redirects: bool,
     pub https_port: u16,
     pub trusted: Trusted,
@@ -32,16 +32,16 @@ pub enum Port {
     Https,
 }
 
-/// Where a router takes requests.
+/// The ports on which a router accepts requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
     pub http: bool,
     pub https: bool,
-    /// Entry points that nobody told the gateway of.
+    /// The entry points that are not configured on the gateway.
     pub unknown: Vec<String>,
 }
 
-/// Proxies in front of the gateway, whose forwarding headers count.
+/// The proxies in front of the gateway whose forwarding headers are trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trusted(Arc<[IpNet]>);
 
@@ -134,7 +134,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The ports for the entry points in a router's label. As in Traefik, no name means all ports.
+    /// Returns the ports for the entry points in a router's label. As in Traefik, an empty list means all ports.
     pub fn ports(&self, names: &[String]) -> Ports {
         let mut ports = Ports {
             http: names.is_empty(),

@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use skep_common::limiter::Source;
 
-/// A connection or a request.
+/// A connection or a request that holds memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder {
     pub client: Source,
     pub bytes: u64,
-    /// The time since the holder last made progress.
+    /// The time since this connection or request last made progress.
     pub waited: Duration,
 }
 
-/// The positions of the holders that must go, so that the others have at most `limit` bytes.
+/// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
-/// A client's share is half of an equal part of `limit`. With whole parts, a browser that loads a page would be the only client above its
-/// share among a thousand addresses that each hold one idle connection.
+/// A client's share is half of `limit` divided by the number of clients. Without the halving, among a thousand addresses that each hold one idle connection, a browser that loads a page would be the only client above its share.
 pub fn evict(holders: &[Holder], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for holder in holders {

@@ -10,7 +10,7 @@ use list::LABELS;
 pub use list::{Label, Support};
 use strsim::levenshtein as distance;
 
-/// A label that a user wrote.
+/// A user's label, matched to a known label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     pub label: &'static Label,
@@ -32,17 +32,17 @@ pub enum Section {
 static BY_KEY: LazyLock<HashMap<&str, &Label>> =
     LazyLock::new(|| LABELS.iter().map(|label| (label.key, label)).collect());
 
-/// All labels, in the order of `docs/gateway.md`.
+/// Returns all known labels, in the order of `docs/gateway.md`.
 pub fn all() -> &'static [Label] {
     LABELS
 }
 
-/// `key` is in lower case.
+/// Finds the known label for `key`, which must be in lower case.
 pub fn find(key: &str) -> Option<Found<'_>> {
     let body = without_prefix(key);
     let (section, name, field) = split(body);
     let kind = pattern(body);
-    // A name that users choose may stand at the end, such as that of a header, or anything at all.
+    // A known key may end in `*` (one user-chosen name, such as a header's) or in `**` (any suffix).
     let named = || BY_KEY.get(format!("{}.*", kind.rsplit_once('.')?.0).as_str());
     let below = || {
         let mut parents = kind.match_indices('.').map(|(at, _)| &kind[..at]);
@@ -62,7 +62,7 @@ pub fn find(key: &str) -> Option<Found<'_>> {
 }
 
 /// # Errors
-/// The key begins with `skep.http.` and is unknown.
+/// Fails if the key begins with `skep.http.` and is unknown.
 pub fn check_own(key: &str) -> Result<(), String> {
     let lower = key.to_lowercase();
     if !lower.starts_with("skep.http.") || find(&lower).is_some() {
@@ -74,11 +74,11 @@ pub fn check_own(key: &str) -> Result<(), String> {
     })
 }
 
-/// The known key that is most like `key`, with the user's own names. Used for the hint after a typo.
+/// Returns the known key that is closest to `key`, with the user's names filled in. Used for the hint after a typo.
 pub fn nearest(key: &str) -> Option<String> {
     let body = without_prefix(key);
     let kind = pattern(body);
-    // No label is near such a long key, and the comparison would take seconds.
+    // No known label is close to such a long key, and the comparison would take seconds.
     if kind.len() > 256 {
         return None;
     }
@@ -98,7 +98,7 @@ pub fn nearest(key: &str) -> Option<String> {
         .then(|| format!("{}{known}", &key[..key.len() - body.len()]))
 }
 
-/// For `docs/gateway.md`: a table in Markdown with a row for each label.
+/// Renders the Markdown table of all labels for `docs/gateway.md`.
 pub fn markdown() -> String {
     let mut table = String::from("| label | example | supported | remark |\n|---|---|---|---|\n");
     for label in LABELS.iter().filter(|label| label.support != Support::V1) {
@@ -158,7 +158,7 @@ fn split(body: &str) -> (Section, &str, &str) {
     (section, name, parts.next().unwrap_or_default())
 }
 
-/// `body` with `*` in place of names and numbers.
+/// Returns `body` with `*` in place of names and indexes.
 fn pattern(body: &str) -> String {
     let parts: Vec<&str> = body.splitn(4, '.').collect();
     let ["http", section, _, field] = parts[..] else {
@@ -171,7 +171,7 @@ fn pattern(body: &str) -> String {
     format!("http.{section}.*.{field}")
 }
 
-/// In v1, one service can have several routes, each with a name of its own: `traefik.NAME.frontend.rule`.
+/// Finds a v1 segment label. In v1, one service can have several named routes: `traefik.NAME.frontend.rule`.
 fn segment_of_v1(body: &str) -> Option<&'static &'static Label> {
     let (segment, rest) = body.split_once('.')?;
     let is_v1 = !matches!(

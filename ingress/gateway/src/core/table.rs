@@ -31,27 +31,27 @@ use memory::Memory;
 use merge::{Served, Targets};
 pub use router::{Router, Target};
 
-/// All routers. Rebuilt whenever the feed changes. Look-ups by host do not slow down with the number of routers.
+/// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the number of routers.
 #[derive(Debug, Default)]
 pub struct Table {
     index: Index,
     invalid: InvalidRoutes,
     /// The targets, by the key that `table/merge.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
-    /// The routers by name. Several have one name if services define it differently.
+    /// The routers by name. A name has several routers if services define it differently.
     routers: HashMap<String, Vec<Arc<Router>>>,
     memory: Memory,
-    /// Each table inherits the meters of its predecessor.
+    /// The request counters. Each table inherits them from its predecessor.
     pub meters: Arc<Meters>,
 }
 
-/// Where a request goes.
+/// The routing decision for a request.
 #[derive(Debug)]
 pub enum Way<'a> {
     Router(&'a Arc<Router>),
-    /// The request's router takes only HTTPS.
+    /// Redirect to this URI, because the request's router accepts only HTTPS.
     ToHttps(Uri),
-    /// 404.
+    /// No router matches. The client gets 404.
     Nowhere,
 }
 
@@ -111,8 +111,7 @@ impl Table {
         }
     }
 
-    /// The matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another spelling of the path (see
-    /// [`super::path`]) nor plain HTTP gets around a router that guards its service.
+    /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another spelling of the path (see [`super::path`]) nor plain HTTP bypasses a router with access control.
     pub fn find(&self, request: &Request<'_>) -> Way<'_> {
         let Some(subject) = Subject::new(request) else {
             return Way::Nowhere;
@@ -129,7 +128,7 @@ impl Table {
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // Few tables have a guarding router on HTTPS only. Other tables need no second look-up.
+                // Only tables with an HTTPS-only router with access control need the second look-up, and those are rare.
                 if redirects && self.index.guards_https && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
@@ -138,19 +137,19 @@ impl Table {
         }
     }
 
-    /// The target with this key, as in [`super::request::Page`].
+    /// Returns the target with this key, as in [`super::request::Page`].
     pub fn target(&self, key: &str) -> Option<&Arc<Target>> {
         self.targets.get(key)
     }
 
-    /// This table's version of the target of a router from an earlier table. `None`: the router is gone, or leads elsewhere now.
+    /// Returns this table's version of the target of a router from an earlier table. `None` if the router is gone or now has another target.
     pub fn renewed(&self, router: &Router) -> Option<&Arc<Target>> {
         let namesakes = self.routers.get(&router.name)?;
         let mut targets = namesakes.iter().map(|namesake| &namesake.target);
         targets.find(|target| target.name == router.target.name && target.service == router.target.service)
     }
 
-    /// All routers, also those that are not served.
+    /// Returns all routers, including those that are not served.
     pub fn listed(&self) -> &[Listed] {
         &self.memory.listed
     }

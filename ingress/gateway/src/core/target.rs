@@ -11,18 +11,18 @@ mod huffman;
 /// How far the first line of an HTTP/1 request has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Line {
-    /// Only empty lines have come so far. A server ignores them (RFC 9112, 2.2).
+    /// Only empty lines have been read so far. Servers ignore them (RFC 9112, 2.2).
     #[default]
     Start,
     Method,
     Path,
     Query,
-    /// The target is over.
+    /// The request target has ended.
     Rest,
 }
 
 impl Line {
-    /// The next bytes of the request, with its target encoded. `None`: the bytes need no change.
+    /// Percent-encodes the request target within the next `bytes` of the request. Returns `None` if nothing needs encoding.
     pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (mut line, mut encoded, mut copied) = (self, Vec::new(), 0);
         for (at, byte) in bytes.iter().copied().enumerate() {
@@ -43,7 +43,7 @@ impl Line {
         Some(encoded)
     }
 
-    /// The position after these bytes.
+    /// Returns the parser state after reading `bytes`.
     pub fn after(mut self, bytes: &[u8]) -> Line {
         for byte in bytes {
             if self == Line::Rest {
@@ -54,7 +54,7 @@ impl Line {
         self
     }
 
-    /// How many of the next bytes are empty lines before the request.
+    /// Counts the leading bytes that belong to empty lines before the request.
     pub fn padding(self, bytes: &[u8]) -> usize {
         let is_padding = |byte: &&u8| self.next(**byte) == Line::Start;
         bytes.iter().take_while(is_padding).count()

@@ -15,7 +15,7 @@ use super::settings::Settings;
 use super::table::{Table, Way};
 use crate::feed::{Backend, Exposed, Feed, Hosts, Labels};
 
-/// A request as a client sends it.
+/// A client request for tests.
 #[derive(Clone, Debug)]
 pub struct Trial {
     pub method: Method,
@@ -25,7 +25,7 @@ pub struct Trial {
     pub client: &'static str,
 }
 
-/// `GET`, from 192.0.2.1.
+/// Builds a `GET` request from 192.0.2.1.
 pub fn get(url: &str) -> Trial {
     let uri: Uri = url.parse().unwrap();
     let host = uri.host().unwrap().to_ascii_lowercase();
@@ -79,7 +79,7 @@ pub fn labels(lines: &[&str]) -> Labels {
     lines.iter().map(pair).collect()
 }
 
-/// A service with one task, whose address is different for each name.
+/// Builds a service with one task. The task's address is derived from `name`.
 pub fn service(name: &str, lines: &[&str]) -> Exposed {
     let number = name
         .bytes()
@@ -104,7 +104,7 @@ pub fn feed(settings: &[&str], services: Vec<Exposed>) -> Feed {
     }
 }
 
-/// Where a request goes, in a few words: `shop` (a router), `closed shop`, the address of a redirect to HTTPS, or nothing.
+/// Describes how a request is routed: `shop` (a router's name), `closed shop`, the URL of a redirect to HTTPS, or an empty string.
 pub fn way(table: &Table, trial: &Trial) -> String {
     match table.find(&trial.request()) {
         Way::Router(router) if router.closed.is_some() => format!("closed {}", router.name),
@@ -114,7 +114,7 @@ pub fn way(table: &Table, trial: &Trial) -> String {
     }
 }
 
-/// A chain with the middlewares `names`, which `lines` define without `traefik.http.middlewares.`.
+/// Builds a chain of the middlewares `names`. `lines` are their labels, without the prefix `traefik.http.middlewares.`.
 pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain, String> {
     let lines: Vec<String> = lines
         .iter()
@@ -159,7 +159,7 @@ pub fn reply(run: &mut Run, trial: &Trial) -> Reply {
     }
 }
 
-/// The headers of `before` after `edits`, each as `name: value`.
+/// Applies `edits` to `before`, and returns the headers as sorted `name: value` lines.
 pub fn headers(before: &HeaderMap, edits: &[HeaderEdit]) -> Vec<String> {
     let mut after = before.clone();
     apply(edits, &mut after);
@@ -171,7 +171,7 @@ pub fn headers(before: &HeaderMap, edits: &[HeaderEdit]) -> Vec<String> {
     lines
 }
 
-/// Milliseconds after the first call.
+/// Returns the test time `millis` milliseconds after the start.
 pub fn moment(millis: u64) -> Moment {
     Duration::from_millis(millis)
 }

@@ -1,4 +1,4 @@
-//! Takes a request through a table's routers and middlewares, and takes an answer back, as `io/proxy/` does.
+//! Passes a request through a table's routers and middlewares, and passes a response back, as `io/proxy/` does.
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, Changes)> {
         Way::Nowhere => return None,
     };
     let mut run = router.chain.start();
-    // A router has at most 100 middlewares, and each asks at most once.
+    // A router has at most 100 middlewares, and each makes at most one subrequest.
     for _ in 0..=100 {
         match run.next(request, Duration::ZERO) {
             Step::Reply(_) => {
                 reach("refused");
                 return None;
             }
-            // The client's headers stand in for those of the service that is asked, and of the task.
+            // The client's headers also serve as those of the subrequest's response and of the task's response.
             Step::Ask(_) => run.answered(Some(answer(request.headers))),
             Step::Forward(changes) => {
                 assert_eq!(router.closed, None, "a closed router lets a request pass");

@@ -25,28 +25,28 @@ use super::state::Gateway;
 use super::tls;
 use super::transit::Transit;
 
-/// The bytes of a body that an HTTP/2 client may send before the task reads them: enough for 80 Mbit/s over 100 ms.
+/// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a round-trip time of 100 ms.
 const WINDOW: u32 = 1 << 20;
-/// What an HTTP/2 stream keeps of an answer that its client does not take.
+/// How many response bytes an HTTP/2 stream buffers while its client is not reading.
 const UNSENT: usize = 128 * 1024;
-/// The most idle connections to tasks that a thread keeps. The limit is lower if clients have less than 1 MiB of memory for each.
+/// The maximum number of idle connections to tasks per thread. It is further limited to one per MiB of the memory budget.
 const IDLE_TO_TASKS: u64 = 1024;
 
-/// What one thread serves its connections with.
+/// Serves the client connections of one thread.
 #[derive(Clone)]
 pub struct Server {
     gateway: Arc<Gateway>,
     proxy: Arc<HttpProxy<Proxy>>,
     http2: Arc<Watched>,
     tls: TlsAcceptor,
-    /// True: each connection ends with its present request.
+    /// Once this is true, each connection closes after its current request.
     closing: ShutdownWatch,
-    /// True: another worker takes the new connections.
+    /// Becomes true when another worker accepts the new connections.
     replaced: watch::Receiver<bool>,
 }
 
 impl Server {
-    /// `authorities`: path of a PEM file with at least one certificate, see [`super::worker`].
+    /// `authorities` is the path of a PEM file with at least one CA certificate; see [`super::worker`].
     pub fn new(
         gateway: Arc<Gateway>,
         tls: TlsAcceptor,
@@ -102,7 +102,7 @@ impl Server {
         transit.carry(pin!(self.talk(stream, link, is_tls))).await;
     }
 
-    /// Returns the client's address and its share of the limits. A trusted proxy may name the client in a PROXY header.
+    /// Returns the client's address and its connection permit. A trusted proxy may name the client in a PROXY header.
     async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, Ticket)> {
         let limits = &self.gateway.limits;
         let is_trusted = |address| self.gateway.state.load().trusted.contains(address);
@@ -132,7 +132,7 @@ impl Server {
             && connection.is_asked().await
         {
             if connection.is_http2() {
-                // HTTP/2 has buffers for frames, and tables of headers.
+                // HTTP/2 needs extra memory for frame buffers and header tables.
                 let _load = connection.place().load(CONNECTION);
                 self.http2.process_new(Box::new(connection), &self.closing).await;
             } else {
@@ -141,13 +141,13 @@ impl Server {
         }
     }
 
-    /// None: the handshake failed, or the client wants nothing more.
+    /// Performs the TLS handshake, if any. Returns `None` if it failed, or if it was only an ACME challenge.
     async fn open(&self, stream: TcpStream, mut link: Link, is_tls: bool) -> Option<Connection> {
         if !is_tls {
             return Some(Connection::new(Socket::Plain(stream), link));
         }
         let handshake = link.ticket.handshake(self.tls.accept(stream));
-        // Clients that fail here are too many to be logged: scanners, and browsers that do not like the certificate.
+        // Failed handshakes are too common to log. They come from scanners, and from browsers that reject the certificate.
         let stream = tokio::time::timeout(self.gateway.limits.times.handshake, handshake)
             .await
             .ok()?
@@ -184,8 +184,7 @@ impl Server {
         }
     }
 
-    /// Waits for the next request. While the gateway closes, the wait is shorter, and a request that still comes is the connection's
-    /// last.
+    /// Waits for the next request. During shutdown the wait is shorter, and a request that still arrives is the connection's last.
     async fn is_asked_again(&self, connection: &mut Connection) -> bool {
         let mut closing = self.closing.clone();
         tokio::select! {

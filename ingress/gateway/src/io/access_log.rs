@@ -9,9 +9,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use serde::Serialize;
 
-/// The most lines that may wait to be written.
+/// The maximum number of queued lines.
 const WAITING: usize = 4096;
-/// The most bytes that may wait to be written. Clients control the length of a line.
+/// The maximum number of queued bytes. This limit is needed because clients control the length of a line.
 const WAITING_BYTES: usize = 4 << 20;
 
 pub struct AccessLog {
@@ -20,27 +20,27 @@ pub struct AccessLog {
     dropped: AtomicU64,
 }
 
-/// A request and its answer.
+/// The log entry for one request and its response.
 #[derive(Serialize)]
 pub struct Entry<'a> {
-    /// When the request came (RFC 3339).
+    /// When the request arrived (RFC 3339).
     pub time: String,
     pub client: Option<IpAddr>,
     pub method: &'a str,
     pub host: &'a str,
     pub path: &'a str,
-    /// 499: the client left before there was an answer.
+    /// The response status, or 499 if the client disconnected before the response.
     pub status: u16,
-    /// The size of the answer's body.
+    /// The size of the response body.
     pub bytes: usize,
-    /// The time until the answer's end, in milliseconds.
+    /// The time until the response ended, in milliseconds.
     pub duration: f64,
     pub router: Option<&'a str>,
     pub service: Option<&'a str>,
     pub task: Option<&'a str>,
     pub tls: Option<&'a str>,
     pub user_agent: Option<&'a str>,
-    /// Lines before this one that were lost.
+    /// The number of lines that were dropped before this one.
     #[serde(skip_serializing_if = "is_zero")]
     pub dropped: u64,
 }
@@ -51,7 +51,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl AccessLog {
-    /// Lines go to `output` from a thread of their own.
+    /// Spawns a thread that writes the lines to `output`.
     pub fn new(output: impl Write + Send + 'static) -> AccessLog {
         let (lines, waiting) = sync_channel(WAITING);
         let bytes = Arc::new(AtomicUsize::new(0));
@@ -84,7 +84,7 @@ impl AccessLog {
     }
 }
 
-/// Writes the waiting lines, several at a time.
+/// Writes the queued lines in batches.
 fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl Write) {
     let mut block = Vec::new();
     while let Ok(first) = waiting.recv() {
@@ -93,7 +93,7 @@ fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl W
             block.extend_from_slice(&line);
             block.push(b'\n');
         }
-        // If the write fails, nobody is left to read an error.
+        // A write error is ignored, because it means that nobody is reading the log.
         output.write_all(&block).and_then(|()| output.flush()).ok();
         unwritten.fetch_sub(block.len(), Ordering::Relaxed);
         block.clear();
@@ -145,7 +145,7 @@ mod tests {
     fn a_slow_reader_costs_lines_but_no_time() {
         let (reader, writer) = pipe().unwrap();
         let log = AccessLog::new(writer);
-        // More than the pipe and the queue take: it would hang here if it waited.
+        // This is more than the pipe and the queue hold, so a blocking writer would hang here.
         for number in 0..20_000 {
             log.add(entry(&format!("/{number}")));
         }

@@ -23,20 +23,20 @@ use tracing::warn;
 
 use crate::core::request::{Answer, Question};
 
-/// The time limit for a whole exchange.
+/// The timeout for a whole subrequest.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The largest body of an answer, in bytes.
+/// The maximum size of a response body, in bytes.
 const ENOUGH: usize = 1 << 20;
-/// Names are looked up again after this time.
+/// How long a resolved name is cached.
 const NAME: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept. Servers often close idle connections after 5 s.
 const REUSE: Duration = Duration::from_secs(4);
-/// The least time between two warnings in the log.
+/// The minimum time between two warnings in the log.
 const SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Asker {
-    /// Created on first use, because creating the connector reads the system's root certificates.
+    /// The connector is created on first use, because creating it reads the system's root certificates.
     connector: OnceLock<Connector>,
     names: Mutex<HashMap<String, (Instant, SocketAddr)>>,
     complaint: Mutex<Option<Instant>>,
@@ -44,7 +44,7 @@ pub struct Asker {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it is no address of a server")]
+    #[error("it is not a server address")]
     Address,
     #[error("its name is unknown")]
     Unknown(#[source] std::io::Error),
@@ -52,25 +52,25 @@ pub enum Error {
     Failed(#[source] Box<pingora_core::Error>),
     #[error("it took more than 10 s")]
     Late,
-    #[error("the answer is larger than 1 MiB")]
+    #[error("the response is larger than 1 MiB")]
     Large,
 }
 
 impl Asker {
-    /// None: there is no answer, or none within 10 s. The log says why.
+    /// Sends a subrequest. Returns `None`, and logs the reason, if it fails or takes more than 10 s.
     pub async fn ask(&self, question: Question) -> Option<Answer> {
         self.in_time(Box::pin(self.find_and_ask(&question)), &question)
             .await
     }
 
-    /// Asks a server whose address is known, without TLS.
+    /// Sends a subrequest to a known address, without TLS.
     pub async fn ask_at(&self, address: SocketAddr, question: &Question) -> Option<Answer> {
         let peer = HttpPeer::new(address, false, String::new());
         self.in_time(Box::pin(self.exchange(peer, question)), question)
             .await
     }
 
-    /// `asked` is boxed, because otherwise every request's future would need room for it, and few requests ask anything.
+    /// The future is boxed. Otherwise it would enlarge the future of every request, although few requests need a subrequest.
     async fn in_time(
         &self,
         asked: Pin<Box<impl Future<Output = Result<Answer, Error>>>>,
@@ -120,7 +120,7 @@ impl Asker {
                     return Ok(answer);
                 }
                 Ok(None) => return Err(Error::Large),
-                // The server had closed the reused connection before the question came.
+                // The server had closed the reused connection before the request arrived, so retry.
                 Err(_) if is_reused => {}
                 Err(error) => return Err(error),
             }
@@ -146,7 +146,7 @@ impl Asker {
     }
 }
 
-/// None: the answer is too large.
+/// Returns `None` if the response is too large.
 async fn exchange(session: &mut HttpSession, question: &Question) -> pingora_core::Result<Option<Answer>> {
     let path = question.uri.path_and_query().map_or("/", |path| path.as_str());
     let size = question.headers.len() + 2;
@@ -154,7 +154,7 @@ async fn exchange(session: &mut HttpSession, question: &Question) -> pingora_cor
     for (header, value) in &question.headers {
         request.append_header(header, value)?;
     }
-    // The question has no body, even if the client's request has one.
+    // A subrequest has no body, even if the client's request has one.
     request.remove_header(&CONTENT_LENGTH);
     if !question.headers.contains_key(HOST) {
         request.insert_header(HOST, question.uri.authority().map_or("", |name| name.as_str()))?;

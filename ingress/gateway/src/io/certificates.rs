@@ -12,20 +12,19 @@ pub use load::{Error, authority, self_signed};
 
 mod load;
 
-/// What certificates there are, by the names that they are for.
+/// The available certificates, indexed by host name.
 #[derive(Debug, Default)]
 pub struct Certificates {
     /// The certificates for each name, best first. The key `*.example.com` stands for all names with one label before `example.com`.
     by_name: HashMap<String, Vec<Arc<Loaded>>>,
-    /// The answers to ACME challenges, by domain.
+    /// The ACME challenges and their tls-alpn-01 certificates, by domain.
     proofs: HashMap<String, (Challenge, Arc<CertifiedKey>)>,
-    /// The certificates as the feed had them, by the name of their secret. Unchanged certificates are not parsed again.
+    /// The certificates of the feed with their parsed form, by secret name. This avoids parsing unchanged certificates again.
     known: HashMap<String, (Certificate, Arc<Loaded>)>,
 }
 
 impl Certificates {
-    /// Returns the certificates, and a sentence for each certificate that cannot be used. `now` is in Unix seconds. An expired
-    /// certificate is used only if a name has no other.
+    /// Returns the certificates, and an error message for each unusable one. `now` is in Unix seconds. An expired certificate is used only if a name has no other.
     pub fn new(feed: &Feed, now: i64, former: &Certificates) -> (Certificates, Vec<String>) {
         let mut made = Certificates::default();
         let mut problems = Vec::new();
@@ -68,12 +67,12 @@ impl Certificates {
             .insert(certificate.name.clone(), (certificate.clone(), loaded));
     }
 
-    /// The certificate that answers an ACME server's challenge for this domain.
+    /// Returns the tls-alpn-01 challenge certificate for this domain.
     pub fn proof(&self, domain: &str) -> Option<Arc<CertifiedKey>> {
         self.proofs.get(domain).map(|(_, proof)| proof.clone())
     }
 
-    /// The best certificate for a name, among those whose signature the client can check.
+    /// Returns the best certificate for a name, among those whose signature the client can verify.
     pub fn find(&self, name: &str, can_check: impl Fn(&CertifiedKey) -> bool) -> Option<Arc<CertifiedKey>> {
         let best = |name: &str| {
             let mut all = self.by_name.get(name)?.iter().map(|loaded| &loaded.key);

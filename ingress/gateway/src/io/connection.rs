@@ -1,5 +1,4 @@
-//! Wraps a client's connection for pingora, and adds three timeouts that pingora lacks. They limit the time to send a request's head
-//! (against slowloris attacks), the time to read an answer, and the time between requests.
+//! Wraps a client's connection for pingora, and adds three timeouts that pingora lacks. They limit the time to send a request's head (against slowloris attacks), the time to read a response, and the time between requests.
 //!
 //! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined bytes wait. An idle
 //! connection has no buffers.
@@ -35,39 +34,39 @@ mod read;
 mod socket;
 mod write;
 
-/// What is stuck in an HTTP/2 connection whose client does not read, in bytes. Bodies count for their requests.
+/// The bytes to reserve for an HTTP/2 connection whose client stops reading. Bodies are charged to their requests instead.
 const STUCK_FRAMES: u64 = 128 * 1024;
 
 #[derive(Debug)]
 pub struct Connection {
-    /// `None` only while the connection is dropped.
+    /// The socket is `None` only while the connection is being dropped.
     socket: Option<Socket>,
     is_http2: bool,
-    /// Set once the connection is served as HTTP/2.
+    /// The frame rewriter, which is set once the connection is served as HTTP/2.
     frames: Option<Frames>,
     burst: Burst,
     /// How far the first line of the current HTTP/1 request has been read.
     line: Line,
     link: Arc<Link>,
-    /// Leads each request to its [`Link`].
+    /// Gives each request access to the connection's [`Link`].
     digest: Arc<ProxyDigest>,
     tls: Option<Arc<SslDigest>>,
     /// Bytes from the client that pingora has not read yet.
     ahead: Vec<u8>,
-    /// Bytes of the present head so far.
+    /// The number of bytes read so far of the current request head.
     head: usize,
-    /// The deadline for the current head.
+    /// The deadline for receiving the current request head.
     deadline: Instant,
-    /// Collected output. The bytes from `sent` on have not reached the socket yet.
+    /// The write buffer. The bytes from offset `sent` on have not been written to the socket yet.
     out: Vec<u8>,
     sent: usize,
     stall: Stall,
-    /// Set while the socket takes nothing.
+    /// A guard that is held while writes to the socket would block.
     blocked: Option<Unsent>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-/// How long an answer has waited for the client to read, and how many bytes the client read meanwhile.
+/// How long a response has waited for the client to read, and how many bytes the client read meanwhile.
 #[derive(Debug, Default)]
 struct Stall {
     since: Option<Instant>,
@@ -115,9 +114,9 @@ impl Connection {
         }
     }
 
-    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show that, so call it once, after [`Connection::is_asked`].
+    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after [`Connection::is_asked`].
     pub fn is_http2(&mut self) -> bool {
-        // No method of HTTP/1 begins like that: RFC 9113, 3.4.
+        // No HTTP/1 method starts with these bytes (RFC 9113, 3.4).
         self.is_http2 |= self.tls.is_none() && self.ahead.starts_with(b"PRI ");
         if self.is_http2 {
             self.link.enter(Phase::Free);
@@ -149,14 +148,13 @@ impl Connection {
         }
     }
 
-    /// Shortens the time that the next request may take to come.
+    /// Shortens the deadline for the next request. Used during shutdown.
     pub fn hurry(&mut self) {
         let last_call = self.link.ticket.times().last_call;
         self.deadline = self.deadline.min(Instant::now() + last_call);
     }
 
-    /// Waits until `at`. The timer is moved only to earlier times, and restarts if it fires too early. That saves resetting it for every
-    /// request.
+    /// Waits until `at`. The timer is reset at once only for an earlier deadline. For a later one, it is reset when it fires. This avoids a reset for every request.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer
@@ -192,7 +190,7 @@ impl Drop for Connection {
 #[async_trait]
 impl Shutdown for Connection {
     async fn shutdown(&mut self) {
-        // The client may be gone already, which is what is wanted here.
+        // An error means that the client has already disconnected, which is fine.
         AsyncWriteExt::shutdown(self).await.ok();
     }
 }
@@ -219,7 +217,7 @@ impl GetProxyDigest for Connection {
     }
 }
 
-/// pingora would ask the socket for addresses that [`Link`] knows.
+/// Returns no digest, because pingora would query the socket for addresses that [`Link`] already has.
 impl GetSocketDigest for Connection {
     fn get_socket_digest(&self) -> Option<Arc<SocketDigest>> {
         None

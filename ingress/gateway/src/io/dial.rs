@@ -21,36 +21,36 @@ use pingora_core::{Error, ErrorType, OrErr, Result};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-/// Time for a connection to a task: a lost packet is sent again after 1 s and 3 s.
+/// The timeout for connecting to a task. It allows for SYN retransmissions after 1 s and 3 s.
 pub const CONNECT: Duration = Duration::from_secs(4);
-/// `TCP_ESTABLISHED` of the kernel: neither side has closed the connection.
+/// The kernel's `TCP_ESTABLISHED` state: neither side has closed the connection.
 const ESTABLISHED: u8 = 1;
 
-/// Makes connections that [`Sent`] can judge.
+/// Opens connections whose TCP counters [`Sent`] can read.
 #[derive(Debug)]
 pub struct Dialler {
-    /// A fixed size for the kernel's buffers, in bytes. None: the kernel grows them as it likes.
+    /// A fixed size for the socket buffers, in bytes. If `None`, the kernel autotunes them.
     pub buffer: Option<usize>,
 }
 
-/// A second handle of a connection's socket, because pingora closes its own handle before it reports an error.
+/// A duplicate of the socket's file descriptor. It is needed because pingora closes its own before it reports an error.
 #[derive(Debug)]
 struct Handle(OwnedFd);
 
-/// A request on a connection that was used before.
+/// A request sent on a reused connection, with the TCP counters from just before it was sent.
 #[derive(Debug)]
 pub struct Sent {
     connection: Arc<ProxyDigest>,
     before: Counters,
 }
 
-/// What the kernel has counted for a connection.
+/// The kernel's TCP counters for a connection.
 #[derive(Clone, Copy, Debug)]
 struct Counters {
     is_open: bool,
-    /// Bytes that the task's machine has acknowledged.
+    /// The number of bytes that the peer has acknowledged.
     acknowledged: u64,
-    /// Bytes from the task. A FIN counts as one.
+    /// The number of bytes received from the task. A FIN counts as one.
     received: u64,
 }
 
@@ -95,7 +95,7 @@ impl Connect for Dialler {
 }
 
 impl Sent {
-    /// Call this just before the request is sent. `None`: [`Dialler`] did not make the connection.
+    /// Call this just before the request is sent. Returns `None` if [`Dialler`] did not open the connection.
     pub fn new(digest: &Digest) -> Option<Sent> {
         let connection = digest.proxy_digest.clone()?;
         let before = Counters::of(&connection)?;
@@ -107,7 +107,7 @@ impl Sent {
         self.before.is_open
     }
 
-    /// Whether the task closed the connection before anything of the request came.
+    /// Whether the task closed the connection before any byte of the request arrived.
     pub fn is_unseen(&self) -> bool {
         let now = Counters::of(&self.connection);
         now.is_some_and(|now| {
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// A connection after its first request and answer, with the task's end.
+    /// Returns a connection after its first request and response, together with the task's end.
     async fn used() -> (Stream, Digest, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = SocketAddr::Inet(listener.local_addr().unwrap());
@@ -165,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn a_task_that_closed_before_has_not_seen_the_request() {
         let (mut ours, digest, theirs) = used().await;
-        // For the kernel it is the same whether the two pass each other on the way.
+        // For the kernel, it makes no difference whether the request and the close cross on the wire.
         let sent = Sent::new(&digest).unwrap();
         drop(theirs);
         send(&mut ours, b"second").await;

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::state::{Gateway, State};
 use crate::feed::{Counted, Feed, Word};
 
-/// The largest feed, in bytes. A larger length is an error of the agent.
+/// The maximum size of a feed, in bytes. A larger length indicates a bug in the agent.
 const LARGEST: u32 = 256 << 20;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -39,17 +39,17 @@ pub enum Error {
     Content(#[from] serde_json::Error),
 }
 
-/// Asks for a report at once, and hears when the agent has it.
+/// A request to report the counters immediately. The channel fires once the report has been sent to the agent.
 pub type Ask = oneshot::Sender<()>;
 
-/// What the agent has not been told yet.
+/// The counters that have not been reported to the agent yet, and the requests to flush them.
 struct Counters {
     left: Vec<Counted>,
     asks: mpsc::Receiver<Ask>,
     asked: Option<Ask>,
 }
 
-/// Keeps the gateway up to date for ever. `is_ready` becomes true with the first feed.
+/// Applies the agent's feeds forever, and reconnects after errors. `is_ready` becomes true with the first feed.
 pub async fn follow(
     path: PathBuf,
     gateway: Arc<Gateway>,
@@ -69,7 +69,7 @@ pub async fn follow(
             pause = FIRST_PAUSE;
         }
         warn!("{}", chain(&error));
-        // The pause needs no jitter, because each gateway has its own agent.
+        // The backoff needs no jitter, because each gateway has its own agent.
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
@@ -144,7 +144,7 @@ async fn report(
             counters.left.clear();
         }
         if let Some(asked) = counters.asked.take() {
-            // The asker may have given up waiting.
+            // The requester may have stopped waiting.
             asked.send(()).ok();
         }
         tokio::select! {

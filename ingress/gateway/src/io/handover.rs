@@ -15,7 +15,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
-/// The most file descriptors that the kernel takes in one message.
+/// The maximum number of file descriptors that the kernel allows in one message.
 pub const MOST: usize = 253;
 pub const READY: u8 = b'r';
 
@@ -39,7 +39,7 @@ pub enum Error {
     Send(#[source] io::Error),
     #[error("standard input has no sockets: a worker is started by the gateway's supervisor, not by hand")]
     Receive(#[source] io::Error),
-    #[error("the supervisor sent something else than sockets")]
+    #[error("the supervisor sent something other than sockets")]
     Content,
 }
 
@@ -60,7 +60,7 @@ pub fn send(line: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
     sent.map(drop).map_err(|error| Error::Send(error.into()))
 }
 
-/// Receives the sockets from the supervisor. Also returns the line to the supervisor, for [`READY`].
+/// Receives the sockets from the supervisor. Also returns the control socket, on which the worker sends [`READY`].
 pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
     let failed = |error: io::Error| Error::Receive(error);
     let line = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;

@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
-/// The handshakes of one client. At most as many of them as the gateway has threads are ready to compute at a time.
+/// Limits the handshakes of one client. The number that are runnable at a time is at most the gateway's thread count.
 pub struct Handshakes(Semaphore);
 
 impl Default for Handshakes {
@@ -23,13 +23,12 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Runs a handshake, which takes a turn for each of its steps. A handshake that waits for its client holds no turn, so slow
-    /// clients behind one address do not delay each other.
+    /// Runs a handshake, acquiring a permit for each poll. A handshake holds no permit while it waits for its client, so slow clients behind one address do not delay each other.
     pub async fn run<F: Future>(&self, handshake: F) -> F::Output {
         let mut handshake = pin!(handshake);
         loop {
             let turn = self.0.acquire().await;
-            // Other clients' work goes first. Without this pause, a turn would be free again before anybody had to wait for it.
+            // Let other clients run first. Without this yield, the permit would be released before anyone had to wait for it.
             yield_now().await;
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             drop(turn);

@@ -20,12 +20,12 @@ use super::transit::Transit;
 use super::upload::Upload;
 use crate::core::framing;
 
-/// The bytes of all its bodies together that a client may send before the tasks read them.
+/// The connection-level receive window: how many body bytes a client may send in total before the tasks read them.
 pub const WINDOW_OF_CONNECTION: u32 = 2 << 20;
-/// A body of this size fits into the memory that each request has.
+/// A body of up to this size fits into the memory that is reserved for every request.
 const SMALL: u64 = 64 * 1024;
 
-/// The proxy, for HTTP/2.
+/// Wraps the proxy for HTTP/2, and adds memory accounting and the upload timeout.
 pub struct Watched {
     pub proxy: Arc<HttpProxy<Proxy>>,
     pub patience: Duration,
@@ -37,7 +37,7 @@ impl Watched {
         let headers = &session.req_header().headers;
         let is_large = has_body && framing::size(headers).is_none_or(|size| size > SMALL);
         let _window = is_large.then(|| link.window(WINDOW_OF_CONNECTION.into()));
-        // A gRPC request is a conversation in which the client may be silent for long.
+        // gRPC requests are exempt from the timeout, because a streaming client may be idle for a long time.
         let is_grpc = headers
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -49,7 +49,7 @@ impl Watched {
         session.req_header_mut().extensions_mut().insert(upload.clone());
         tokio::select! {
             _ = self.proxy.process_new_http(session, shutdown) => {}
-            // This drops the request, which tells client and task.
+            // Dropping the request future notifies both the client and the task.
             () = upload.stalls(self.patience) => {}
         }
     }
@@ -67,7 +67,7 @@ impl HttpServerApp for Watched {
         let _load = transit.place.load(REQUEST);
         session.req_header_mut().extensions_mut().insert(transit.clone());
         transit.carry(pin!(self.serve(session, &link, shutdown))).await;
-        // The end of the answer may still be in the connection's queue. Only closing the connection is sure to free that memory.
+        // The end of the response may still be in the connection's send queue. Only closing the connection is sure to free that memory.
         if !transit.is_sent() {
             tokio::select! {
                 biased;

@@ -16,47 +16,44 @@ use tokio::sync::{Notify, Semaphore};
 use super::handshakes::Handshakes;
 use super::room::{Load, Place, Room};
 
-/// The fewest bytes that a client must read within [`Times::stall`].
+/// The minimum number of bytes that a client must read within [`Times::stall`].
 pub const LEAST_TAKEN: usize = 16 * 1024;
-/// The largest head of a request, in bytes.
+/// The maximum size of a request head, in bytes.
 pub const HEAD_SIZE: usize = 64 * 1024;
-/// The most headers of an HTTP/2 request, the same as pingora's limit for HTTP/1. All cookies count as one header.
+/// The maximum number of headers in an HTTP/2 request. It equals pingora's limit for HTTP/1. All cookies count as one header.
 pub const HEADERS: usize = 256;
-/// Requests that an HTTP/2 connection may have open at once.
+/// The maximum number of concurrent requests on an HTTP/2 connection.
 pub const STREAMS: u32 = 100;
-/// How many requests an HTTP/2 connection may cancel at once, plus one for each [`CANCELLED_EVERY`], before it is closed (rapid reset,
-/// CVE-2023-44487). A browser cancels hundreds when its user scrolls through photos or a map.
+/// How many requests an HTTP/2 connection may cancel in a burst before it is closed (rapid reset, CVE-2023-44487). The allowance refills by one every [`CANCELLED_EVERY`]. A browser cancels hundreds of requests when its user scrolls through photos or a map.
 pub const CANCELLED: u32 = 1000;
 pub const CANCELLED_EVERY: Duration = Duration::from_millis(20);
 
-/// Memory that is planned for a connection, in bytes: the state of TLS, and what the kernel has not sent yet. Its file descriptor
-/// is planned by the same amount.
+/// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor limit is converted to bytes at the same rate.
 pub const CONNECTION: u64 = 64 * 1024;
-/// Memory that is planned for an open request: its head, pingora's buffers, and the connection to the task with its two file
-/// descriptors. A body that is stuck takes more, see [`super::transit`].
+/// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the task with its two file descriptors. A stalled body needs more; see [`super::transit`].
 pub const REQUEST: u64 = 256 * 1024;
-/// The smallest room in which a page can still load.
+/// The smallest memory budget with which a web page can still load.
 const LEAST_ROOM: u64 = 16 << 20;
-/// File descriptors that are kept for files, idle connections to tasks and so on.
+/// The number of file descriptors set aside for other uses, such as files and idle connections to tasks.
 const RESERVED_FILES: u64 = 512;
 /// How many HTTP/2 connections at a time may have a burst of requests parsed.
 const BURSTS: usize = 4;
 const SHARDS: usize = 64;
 
-/// How long a client may take.
+/// The timeouts for clients.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// For the TLS handshake.
+    /// The timeout for the TLS handshake.
     pub handshake: Duration,
-    /// For the head of a request, in total: from its first byte on, and for the first request from the start of the connection.
+    /// The total time allowed for a request head, counted from its first byte. For the first request, it counts from the start of the connection.
     pub head: Duration,
-    /// Between two requests of a connection.
+    /// The maximum idle time between two requests on a connection.
     pub idle: Duration,
-    /// Replaces `idle` while half of the memory for clients is taken.
+    /// The idle timeout while more than half of the memory budget is in use.
     pub idle_in_crowd: Duration,
-    /// Replaces `idle` while the gateway closes.
+    /// The idle timeout while the gateway shuts down.
     pub last_call: Duration,
-    /// For any progress in reading an answer or sending a request's body.
+    /// How long a client may make no progress in reading a response or sending a request body.
     pub stall: Duration,
 }
 
@@ -76,28 +73,28 @@ impl Default for Times {
 pub struct Limits {
     pub times: Times,
     pub room: Arc<Room>,
-    /// The container has a memory limit. The kernel's buffers of sockets count against that limit, so they are kept small.
+    /// Whether the container has a memory limit. Socket buffers count against that limit, so they are then kept small.
     pub is_confined: bool,
-    /// See `connection/burst.rs`.
+    /// The permits for parsing HTTP/2 bursts; see `connection/burst.rs`.
     pub bursts: Arc<Semaphore>,
     max_of_client: u32,
     open: AtomicUsize,
-    /// Tells that `open` became 0.
+    /// Notifies waiters when `open` drops to 0.
     empty: Notify,
     clients: [Mutex<HashMap<Source, Arc<Client>>>; SHARDS],
     hasher: RandomState,
 }
 
-/// All connections of one address, or of one /64 of IPv6.
+/// The usage of one client, which is an IPv4 address or an IPv6 /64.
 #[derive(Default)]
 struct Client {
-    /// Changed only while the client's shard is locked.
+    /// The number of open connections. It is changed only while the client's shard is locked.
     connections: AtomicU32,
     requests: AtomicU32,
     handshakes: Handshakes,
 }
 
-/// The right to a connection, until it is dropped.
+/// Counts a connection against the limits until it is dropped.
 pub struct Ticket {
     limits: Arc<Limits>,
     key: Source,
@@ -107,11 +104,11 @@ pub struct Ticket {
     _load: Load,
 }
 
-/// The right to an HTTP/2 request, until it is dropped.
+/// Counts an HTTP/2 request against its client's limit until it is dropped.
 pub struct Turn(Arc<Client>);
 
 impl Limits {
-    /// `memory` is the limit of the container, in bytes. Three quarters of it, or of the machine's memory, are for clients.
+    /// `memory` is the container's memory limit, in bytes. The budget for clients is three quarters of it, or of the host's memory.
     pub fn new(memory: Option<u64>, max_of_client: u32, times: Times) -> Limits {
         let by_memory = memory.unwrap_or(u64::MAX).min(memory_of_machine()) / 4 * 3;
         let by_files = files().saturating_sub(RESERVED_FILES).saturating_mul(CONNECTION);
@@ -128,8 +125,7 @@ impl Limits {
         }
     }
 
-    /// Admits a connection. `None`: the client has too many. Trusted proxies have no such limit, because many clients share each proxy's
-    /// address.
+    /// Admits a connection, or returns `None` if the client has too many. Trusted proxies have no such limit, because many clients share each proxy's address.
     pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<Ticket> {
         let key = Source::from(peer);
         let client = {
@@ -153,7 +149,7 @@ impl Limits {
         })
     }
 
-    /// How long a client may keep a connection that it does not use.
+    /// Returns the current idle timeout, which depends on memory pressure.
     pub fn idle(&self) -> Duration {
         if self.room.used() > self.room.size / 2 {
             self.times.idle_in_crowd
@@ -192,7 +188,7 @@ impl Ticket {
         &self.limits.times
     }
 
-    /// Runs a TLS handshake within the client's share of the processor. Trusted proxies have no such limit.
+    /// Runs a TLS handshake within the client's share of CPU time. Trusted proxies have no such limit.
     pub async fn handshake<F: Future>(&self, handshake: F) -> F::Output {
         match self.is_trusted {
             true => handshake.await,
@@ -200,7 +196,7 @@ impl Ticket {
         }
     }
 
-    /// None: this client has too many HTTP/2 requests open.
+    /// Admits an HTTP/2 request, or returns `None` if this client has too many open.
     pub fn turn(&self) -> Option<Turn> {
         let turn = Turn(self.client.clone());
         let others = turn.0.requests.fetch_add(1, Ordering::Relaxed);
@@ -231,7 +227,7 @@ impl Drop for Turn {
 
 /// The memory limit of this process's container, in bytes.
 pub fn memory_limit() -> Option<u64> {
-    // Versions 2 and 1 of control groups. Without a limit, the first says "max" and the second has a huge number.
+    // These are the files of cgroup v2 and v1. Without a limit, the first contains "max" and the second a huge number.
     let files = [
         "/sys/fs/cgroup/memory.max",
         "/sys/fs/cgroup/memory/memory.limit_in_bytes",
@@ -250,7 +246,7 @@ fn memory_of_machine() -> u64 {
     kib.map_or(1 << 30, |kib| kib * 1024)
 }
 
-/// How many file descriptors this process can have. Raises the soft limit to the hard one.
+/// Raises the soft limit on file descriptors to the hard limit, and returns the resulting limit.
 fn files() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, hard)| {
         match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {

@@ -1,7 +1,6 @@
 //! The queue for checking passwords. A bcrypt hash takes up to half a second, so each core checks only one password at a time.
 //!
-//! Clients take turns: each client has one check in the queue, and its other checks wait behind that one. Clients that recently sent a
-//! wrong password share half of the cores. A newcomer therefore waits for about one check, however many addresses are guessing.
+//! Each client has at most one check in the shared queue, and its other checks wait behind that one. Clients that recently sent a wrong password share half of the cores. A new client therefore waits for about one check, however many addresses are guessing passwords.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,11 +12,11 @@ use skep_common::limiter::Source;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// How long a check waits behind other checks of its own client.
+/// How long a check may wait behind other checks of the same client.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a wrong password is remembered.
 const MEMORY: Duration = Duration::from_secs(60);
-/// The most clients that are remembered. Beyond that, the older half is forgotten, except clients with a check in the queue.
+/// The maximum number of tracked clients. When it is reached, the older half is evicted, except for clients with a check in the queue.
 const CLIENTS: usize = 16 * 1024;
 
 pub struct Passwords {
@@ -33,13 +32,13 @@ struct Client {
     wrong: Option<Instant>,
 }
 
-/// A check that is first in its client's line.
+/// Shows that a check has reached the front of its client's queue.
 pub struct First {
     client: Source,
     permit: OwnedSemaphorePermit,
 }
 
-/// The right to check a password, until it is dropped.
+/// Allows one password check until it is dropped.
 pub struct Check {
     client: Source,
     _permits: [Option<OwnedSemaphorePermit>; 3],
@@ -54,7 +53,7 @@ impl Passwords {
         }
     }
 
-    /// Waits for the earlier checks of the same client. None: they take too long.
+    /// Waits for the same client's earlier checks. Returns `None` on timeout.
     pub async fn line_up(&self, address: IpAddr) -> Option<First> {
         let client = Source::from(address);
         let permit = self.turn(client).acquire_owned();
@@ -115,7 +114,7 @@ mod tests {
 
     const CHECK: Duration = Duration::from_millis(100);
 
-    /// How many wrong passwords are checked while a newcomer waits, and how many are not checked at all.
+    /// Returns how many wrong passwords are checked while a new client waits, and how many are never checked.
     async fn guessed(addresses: u8, guesses: u32) -> (u32, usize) {
         let (passwords, checked) = (Arc::new(Passwords::new(1)), Arc::new(AtomicU32::new(0)));
         let mut all = JoinSet::new();

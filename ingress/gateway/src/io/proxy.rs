@@ -1,6 +1,4 @@
-//! Handles a request in pingora's callbacks. The callbacks check the request, add the forwarding headers, and run the router's
-//! middlewares. Then they call a task, return its answer, and update the counters and the access log. As in Traefik, the status is 404
-//! if no router matches, and 503 if there is no task. It is 502 if the task refuses or breaks off, and 504 if the task is too slow.
+//! Handles a request in pingora's callbacks. The callbacks check the request, add the forwarding headers, and run the router's middlewares. Then they call a task, return its response, and update the counters and the access log. As in Traefik, the status is 404 if no router matches, and 503 if there is no task. It is 502 if the task refuses or drops the connection, and 504 if the task is too slow.
 
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -31,15 +29,15 @@ mod call;
 mod compression;
 mod entry;
 
-/// The least number of other tasks that are tried if a task does not take a request.
+/// The minimum number of other tasks to try if a task does not accept a request.
 const OTHERS: usize = 2;
-/// The error that replaces the task's answer with [`Call::reply`].
+/// The error that replaces the task's response with [`Call::reply`].
 const REPLACED: ErrorType = ErrorType::new("Replaced");
 
 /// The proxy of one thread. Each thread has its own connections to tasks.
 pub struct Proxy {
     gateway: Arc<Gateway>,
-    /// For requests whose answers may be compressed.
+    /// The pingora modules for requests whose responses may be compressed.
     compressing: HttpModules,
 }
 
@@ -50,7 +48,7 @@ impl Proxy {
         Proxy { gateway, compressing }
     }
 
-    /// Whether there is a task that the request was not given to.
+    /// Whether the request has retries left, and there is a task that it has not tried.
     fn has_other(&self, call: &Call) -> bool {
         let state = self.gateway.state.load();
         let others = usize::try_from(call.changes.attempts)
@@ -107,7 +105,7 @@ impl ProxyHttp for Proxy {
             self.gateway.limits.is_confined,
         );
         call.visit = Some((visit, address));
-        // Another task gets the body from its start.
+        // A retry sends the body again from the start.
         call.received = 0;
         call.sent = None;
         Ok(peer)
@@ -132,7 +130,7 @@ impl ProxyHttp for Proxy {
         error
     }
 
-    /// Keeps a request that must not be repeated off a connection that the task has closed. Other requests can simply be sent again.
+    /// Avoids sending a non-idempotent request on a connection that the task has already closed. Idempotent requests can simply be retried.
     async fn connected_to_upstream(
         &self,
         session: &mut Session,
@@ -167,7 +165,7 @@ impl ProxyHttp for Proxy {
             .is_some_and(|answer| !answer.status.is_informational());
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
-        // With HTTP/2, a task says that it did not begin with the request.
+        // An HTTP/2 task reports explicitly that it did not process the request.
         let is_untouched =
             error.retry == RetryType::Decided(true) || call.sent.take().is_some_and(|sent| sent.is_unseen());
         let may_repeat = is_untouched || session.req_header().method.is_idempotent();
@@ -218,7 +216,7 @@ impl ProxyHttp for Proxy {
         if let Some(path) = &call.changes.path_and_query {
             request.set_raw_path(path.as_str().as_bytes())?;
         }
-        // pingora passes on no "100 Continue" of a task that speaks HTTP/2, so the client would wait for it.
+        // pingora does not forward "100 Continue" from an HTTP/2 task, so send it here. Otherwise the client would keep waiting.
         if is_http2 && request.remove_header(&EXPECT).is_some() {
             session.as_downstream_mut().write_continue_response().await?;
         }
@@ -258,7 +256,7 @@ impl ProxyHttp for Proxy {
         }
         if answer.status == StatusCode::SWITCHING_PROTOCOLS {
             call.expect(Phase::Free);
-            // A WebSocket may be silent for long.
+            // A WebSocket may be idle for a long time.
             session.as_downstream_mut().set_read_timeout(None);
         }
         if answer.status.is_informational() {

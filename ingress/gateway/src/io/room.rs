@@ -1,6 +1,4 @@
-//! The memory budget for all connections and requests. Each connection or request holds a [`Place`], and declares how much memory it
-//! currently needs ([`Load`]). New arrivals are never refused or delayed. When the total exceeds the budget, some places are evicted
-//! ([`share::evict`]).
+//! The memory budget for all connections and requests. Each connection or request has an account ([`Place`]), and reserves the memory that it currently needs ([`Load`]). New clients are never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`share::evict`]).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -16,21 +14,21 @@ use tracing::warn;
 use crate::core::share::{self, Holder};
 
 const SHARDS: usize = 64;
-/// A full room frees this fraction of its size at once, because choosing means looking at all places.
+/// Eviction frees an extra fraction of the budget (its size divided by this number), because each round must scan all accounts.
 const FREED: u64 = 32;
-/// The least time between two warnings in the log.
+/// The minimum time between two warnings in the log.
 const SILENCE: Duration = Duration::from_secs(60);
 
 type Places = HashMap<u64, Weak<Place>>;
 
 pub struct Room {
-    /// In bytes.
+    /// The size of the budget, in bytes.
     pub size: u64,
     used: AtomicU64,
     began: Instant,
     next_id: AtomicU64,
     places: [Mutex<Places>; SHARDS],
-    /// Locked while room is made. Holds the time of the last warning.
+    /// This lock is held during eviction. It stores the time of the last warning.
     evicting: Mutex<Option<Instant>>,
 }
 
@@ -39,18 +37,18 @@ pub struct Place {
     room: Arc<Room>,
     id: u64,
     client: Source,
-    /// The sum of the place's loads. `None`: the place is lost, and no longer counts.
+    /// The sum of the account's reservations. `None` once the account has been evicted and no longer counts.
     bytes: Mutex<Option<u64>>,
-    /// The last progress, in microseconds after [`Room::began`].
+    /// The time of the last progress, in microseconds after [`Room::began`].
     progress: AtomicU64,
-    /// The connection of a request.
+    /// The connection's account, if this account belongs to a request.
     connection: Option<Arc<Place>>,
-    /// The open HTTP/2 requests of a connection.
+    /// The number of open HTTP/2 requests, if this account belongs to a connection.
     requests: AtomicU32,
     lost: Notify,
 }
 
-/// Memory that counts for a place until this is dropped.
+/// Memory that is charged to an account until this value is dropped.
 pub struct Load {
     place: Arc<Place>,
     pub bytes: u64,
@@ -72,7 +70,7 @@ impl Room {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// A new place for a connection.
+    /// Opens an account for a connection.
     pub fn place(self: &Arc<Self>, client: Source) -> Arc<Place> {
         self.add(client, None)
     }
@@ -97,7 +95,7 @@ impl Room {
         if self.used() <= self.size {
             return;
         }
-        // A place that is dropped locks its shard, so none may be dropped while a shard is locked.
+        // Dropping an account locks its shard, so no account may be dropped while a shard is locked.
         let mut places = Vec::new();
         for shard in &self.places {
             places.extend(shard.lock().values().filter_map(Weak::upgrade));
@@ -132,13 +130,13 @@ impl Room {
 }
 
 impl Place {
-    /// A new place for an HTTP/2 request of this connection.
+    /// Opens an account for an HTTP/2 request on this connection.
     pub fn request(self: &Arc<Self>) -> Arc<Place> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.room.add(self.client, Some(self.clone()))
     }
 
-    /// Plans more memory for this place. The call may evict any place, including this one.
+    /// Reserves more memory. The call may evict any account, including this one.
     pub fn load(self: &Arc<Self>, bytes: u64) -> Load {
         if let Some(sum) = self.bytes.lock().as_mut() {
             *sum += bytes;
@@ -151,12 +149,12 @@ impl Place {
         Load { place, bytes }
     }
 
-    /// Notes progress: the waiting begins anew.
+    /// Records progress, which resets the account's idle time.
     pub fn touch(&self) {
         self.progress.store(self.room.now(), Ordering::Relaxed);
     }
 
-    /// Takes the place away. Its owner waits in [`Place::lost`], and must then drop all that it holds.
+    /// Evicts the account. Its owner is woken in [`Place::lost`], and must then drop everything that it holds.
     pub fn evict(&self) {
         if let Some(bytes) = self.bytes.lock().take() {
             self.room.used.fetch_sub(bytes, Ordering::Relaxed);
@@ -176,7 +174,7 @@ impl Place {
     }
 
     fn holder(&self, now: u64) -> Holder {
-        // A connection with open requests does not wait. Its requests may.
+        // A connection with open requests never counts as idle, although its requests may.
         let waited = match self.requests.load(Ordering::Relaxed) {
             0 => now.saturating_sub(self.progress.load(Ordering::Relaxed)),
             _ => 0,

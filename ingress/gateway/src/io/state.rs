@@ -36,16 +36,15 @@ pub struct State {
     pub table: Table,
     pub tasks: Tasks,
     pub certificates: Certificates,
-    /// Proxies in front of the gateway, whose forwarding headers count.
+    /// The proxies in front of the gateway whose forwarding headers are trusted.
     pub trusted: Trusted,
     pub logs_access: bool,
-    /// Answers to ACME servers over HTTP, by token.
+    /// The responses to ACME http-01 challenges, by token.
     pub proofs: HashMap<String, String>,
 }
 
 impl State {
-    /// Returns the state, and a sentence for each part of the feed that cannot be used. Unchanged parts are taken from `former`, with
-    /// their counters.
+    /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused from `former`, with their counters.
     pub fn new(feed: &Feed, former: &State) -> (State, Vec<String>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);

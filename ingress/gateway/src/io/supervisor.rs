@@ -22,13 +22,13 @@ use tracing::{error, info, warn};
 
 use super::handover::{self, Listener, MOST, Protocol, READY};
 
-/// Connections that wait to be taken, for each socket.
+/// The maximum number of connections that wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
 const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Ports for HTTP and HTTPS, on all addresses.
+    /// The ports for HTTP and HTTPS. They are bound on all addresses.
     pub http: u16,
     pub https: u16,
     /// The workers' program, which must call [`super::worker::work`]. If the file is replaced, a worker from the new file takes over.
@@ -36,7 +36,7 @@ pub struct Options {
     pub arguments: Vec<OsString>,
 }
 
-/// How long connections are still accepted after the signal to end. The signal comes when all nodes have been told to send no more.
+/// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have been told to stop sending new connections.
 const LAST: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ pub enum Error {
     Signals(#[source] io::Error),
 }
 
-/// What tells one version of the program's file from another.
+/// The file metadata that identifies a version of the worker's executable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Version {
     device: u64,
@@ -64,18 +64,18 @@ struct Worker {
     line: tokio::net::UnixStream,
 }
 
-/// The workers: the one that takes connections, its successor until that is ready, and former ones that finish theirs.
+/// Tracks the workers: the current one, its successor that is still starting, and old ones that are draining their connections.
 struct Supervisor {
     options: Options,
     listeners: Vec<Listener>,
     current: Option<Worker>,
     next: Option<Worker>,
     former: Vec<Worker>,
-    /// A version whose worker never got ready. No worker is started from this version again.
+    /// A version whose worker never became ready. No worker is started from this version again.
     broken: Option<Version>,
 }
 
-/// Runs workers until SIGTERM, and then until they have ended.
+/// Runs workers until SIGTERM, and then waits for them to exit.
 ///
 /// # Errors
 ///
@@ -106,7 +106,7 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         }
     }
     info!("the gateway ends");
-    // Connections may still be on their way.
+    // New connections may still be in flight.
     tokio::time::sleep(LAST).await;
     supervisor.listeners.clear();
     let last = supervisor.current.take();
@@ -118,7 +118,7 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         ended.recv().await;
         supervisor.reap();
     }
-    // The container's network ends with its last process, and takes along the bytes that clients have not received yet.
+    // The container's network disappears with its last process. Wait, so that clients can receive the remaining bytes.
     tokio::time::sleep(LAST).await;
     Ok(())
 }
@@ -147,7 +147,7 @@ impl Supervisor {
             .ok()
     }
 
-    /// Switches to the new worker if it is ready, and gives it up otherwise.
+    /// Switches to the new worker if it is ready, and abandons it otherwise.
     fn switch(&mut self, is_ready: bool) {
         let Some(next) = self.next.take() else {
             return;
@@ -169,7 +169,7 @@ impl Supervisor {
         self.broken = next.version;
     }
 
-    /// Reaps processes that have ended. As process 1, the supervisor also inherits orphaned processes.
+    /// Reaps processes that have exited. As PID 1, the supervisor also inherits orphaned processes.
     fn reap(&mut self) {
         while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             let Some(process) = status.pid() else {
@@ -197,13 +197,13 @@ impl Worker {
         self.tell(Signal::SIGTERM);
     }
 
-    /// Sends a signal. Errors are ignored, because the worker may have ended already.
+    /// Sends a signal. Errors are ignored, because the worker may have exited already.
     fn tell(&self, signal: Signal) {
         kill(self.process, signal).ok();
     }
 }
 
-/// Waits for a worker to take connections. False: it ended.
+/// Waits until the worker accepts connections. Returns false if it exits first.
 async fn ready(worker: &mut Option<Worker>) -> bool {
     match worker {
         Some(worker) => matches!(worker.line.read_u8().await, Ok(READY)),
@@ -224,7 +224,7 @@ fn start(
     handover::send(&ours, listeners)?;
     ours.set_nonblocking(true)?;
     let line = tokio::net::UnixStream::from_std(ours)?;
-    // `reap` notices when the process ends.
+    // `reap` notices when the process exits.
     let process = command.spawn()?;
     let process = Pid::from_raw(i32::try_from(process.id())?);
     Ok(Worker {
@@ -246,7 +246,7 @@ fn version(program: &Path) -> Option<Version> {
     })
 }
 
-/// One socket per core and port. The kernel spreads connections over them, so that a worker's threads need not share a queue.
+/// Binds one socket per core and port. The kernel spreads connections over them, so that a worker's threads need not share a queue.
 fn bind(http: u16, https: u16) -> Result<Vec<Listener>, Error> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut listeners = Vec::new();

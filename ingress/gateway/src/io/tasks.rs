@@ -20,12 +20,11 @@ use crate::feed::{Backend, Feed};
 
 /// How long a task is avoided after it refused a connection.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Idle connections to tasks are closed before the tasks do it: gunicorn waits for 2 s, Node and uvicorn for 5 s. A request on a
-/// connection that is just being closed may be lost if it must not be sent twice; see [`super::dial`].
+/// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5 s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is just closing; see [`super::dial`].
 const REUSE: Duration = Duration::from_millis(1500);
-/// Streams on one connection to a task that speaks HTTP/2.
+/// The maximum number of streams on one HTTP/2 connection to a task.
 const STREAMS: usize = 100;
-/// What a task may send of an answer before the gateway reads it, in bytes: enough for 1 Gbit/s over 2 ms.
+/// How many response bytes a task may send before the gateway reads them. This allows 1 Gbit/s at a round-trip time of 2 ms.
 const WINDOW: u32 = 256 * 1024;
 /// The size of a socket's buffers if the container has a memory limit, in bytes. The kernel doubles it.
 const BUFFER: usize = 128 * 1024;
@@ -45,7 +44,7 @@ pub struct Task {
     /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former task.
     group: u64,
     open: AtomicU32,
-    /// When the task's pause ends, in milliseconds after [`Tasks::start`].
+    /// When the task's cooldown ends, in milliseconds after [`Tasks::start`].
     pause_ends: AtomicU64,
 }
 
@@ -53,7 +52,7 @@ pub struct Task {
 #[derive(Debug)]
 pub struct Visit {
     pub task: Arc<Task>,
-    /// The client has to be told the task's cookie.
+    /// Whether the response must set the task's sticky cookie.
     pub is_new: bool,
 }
 
@@ -67,7 +66,7 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// A task that stays keeps its counters.
+    /// Tasks that were already in `former` keep their counters.
     pub fn new(feed: &Feed, former: &Tasks) -> Tasks {
         let hasher = RandomState::new();
         let ids = feed
@@ -88,7 +87,7 @@ impl Tasks {
         }
     }
 
-    /// Chooses a task, other than the `tried` tasks that did not take the request. `None`: no task is left.
+    /// Chooses a task that is not in `tried`. Returns `None` if no task is left.
     pub fn choose(
         &self,
         target: &Target,
@@ -136,8 +135,7 @@ impl Tasks {
         known.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
     }
 
-    /// Avoids a task that refused a connection for [`PAUSE`], unless all other tasks are avoided too. Returns false if the task was
-    /// already paused.
+    /// Starts a cooldown of [`PAUSE`] for a task that refused a connection. The task is avoided, unless all other tasks are cooling down too. Returns false if the task was already cooling down.
     pub fn pause(&self, task: &Task) -> bool {
         let is_new = !self.pauses(task);
         let ends = (self.start.elapsed() + PAUSE).as_millis();
@@ -148,7 +146,7 @@ impl Tasks {
 
     fn pauses(&self, task: &Task) -> bool {
         let ends = task.pause_ends.load(Ordering::Relaxed);
-        // The clock is asked only for tasks that have ever refused.
+        // The clock is read only for tasks that have refused a connection before.
         ends != 0 && self.start.elapsed().as_millis() < u128::from(ends)
     }
 }
@@ -178,8 +176,7 @@ impl Visit {
         &self.task.cookie
     }
 
-    /// How pingora is to connect to the task. `is_upgrade`: the client wants to leave HTTP (WebSocket), which only HTTP/1 can.
-    /// `is_confined`: the kernel must not grow its buffer for the answer, which it would do up to several megabytes.
+    /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol upgrade (WebSocket) requires. `is_confined` fixes the size of the receive buffer, which the kernel would otherwise grow to several megabytes.
     pub fn peer(
         &self,
         address: SocketAddr,
@@ -217,7 +214,7 @@ impl Visit {
             Scheme::Https if !is_upgrade => ALPN::H2H1,
             Scheme::Http | Scheme::Https => ALPN::H1,
         };
-        // A node that dies without a word would keep its clients waiting for ever.
+        // Without keepalive, clients would wait forever for a node that fails silently.
         options.tcp_keepalive = Some(TcpKeepalive {
             idle: Duration::from_secs(15),
             interval: Duration::from_secs(5),

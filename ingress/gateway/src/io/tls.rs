@@ -31,7 +31,7 @@ impl ResolvesServerCert for Chooser {
             .alpn()
             .is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME))
         {
-            // Without an answer the handshake must fail: RFC 8737, 3.
+            // The handshake must fail if there is no challenge certificate (RFC 8737, 3).
             return state.certificates.proof(name?);
         }
         let can_check = |key: &CertifiedKey| key.key.choose_scheme(hello.signature_schemes()).is_some();
@@ -40,11 +40,11 @@ impl ResolvesServerCert for Chooser {
     }
 }
 
-/// The TLS settings for all connections. Certificates are taken from `state` at each handshake.
+/// Builds the TLS configuration for all connections. Certificates are read from `state` at each handshake.
 ///
 /// # Errors
 ///
-/// The system gives no random numbers.
+/// The system's random number generator fails.
 pub fn config(state: Arc<ArcSwap<State>>) -> Result<Arc<ServerConfig>, Error> {
     let self_signed = self_signed()?;
     let versions = ServerConfig::builder_with_provider(Arc::new(default_provider()));
@@ -60,7 +60,7 @@ pub fn config(state: Arc<ArcSwap<State>>) -> Result<Arc<ServerConfig>, Error> {
     Ok(Arc::new(config))
 }
 
-/// Whether the handshake was an ACME challenge, which no request follows.
+/// Whether the handshake was an ACME challenge. No request follows such a handshake.
 pub fn is_proof(protocol: Option<&[u8]>) -> bool {
     protocol == Some(ACME)
 }

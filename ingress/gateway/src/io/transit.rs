@@ -15,26 +15,25 @@ use futures_util::task::AtomicWaker;
 
 use super::room::{Load, Place};
 
-/// What a stuck body takes at most, in bytes: nine parts of 64 KiB in pingora's queues, a copy of four of them, and the kernel's
-/// buffer of the socket that they come from.
+/// The maximum memory that a stuck body uses, in bytes. It covers nine 64 KiB chunks in pingora's queues, copies of four of them, and the receive buffer of the source socket.
 const BACKLOG: u64 = 1280 * 1024;
-/// A part of this size is likely to have more behind it, so memory is planned at once.
+/// A chunk of at least this size is probably followed by more, so memory is reserved immediately.
 const BULK: usize = 16 * 1024;
 
-/// The bodies that pass a place.
+/// Tracks the body chunks of one connection or HTTP/2 request.
 pub struct Transit {
     pub place: Arc<Place>,
-    /// How many [`Unsent`] there are.
+    /// The number of live [`Unsent`] guards.
     unsent: AtomicUsize,
-    /// The last part had the size [`BULK`] or more.
+    /// Whether the last chunk had at least [`BULK`] bytes.
     is_bulk: AtomicBool,
-    /// Bytes to plan while something is stuck.
+    /// The number of bytes to reserve while a body is stuck.
     backlog: AtomicU64,
-    /// Woken when everything is sent.
+    /// This waker is woken when all chunks have been sent.
     waker: AtomicWaker,
 }
 
-/// Stands for bytes that wait to be sent.
+/// A guard that is held while some bytes wait to be sent.
 pub struct Unsent(Arc<Transit>);
 
 struct Part {
@@ -53,13 +52,13 @@ impl Transit {
         })
     }
 
-    /// A request begins, with a body of this size. None: the size is unknown.
+    /// Starts tracking a new request. `size` is the size of its body, if known.
     pub fn begin(&self, size: Option<u64>) {
         self.backlog.store(0, Ordering::Relaxed);
         self.expect(size);
     }
 
-    /// An answer begins, with a body of this size.
+    /// Announces a further body, such as the response. `size` is its size, if known.
     pub fn expect(&self, size: Option<u64>) {
         self.place.touch();
         let backlog = size.map_or(BACKLOG, |size| size.saturating_mul(2).min(BACKLOG));
@@ -83,7 +82,7 @@ impl Transit {
         self.unsent.load(Ordering::Relaxed) == 0
     }
 
-    /// Waits until no part is left.
+    /// Waits until all chunks have been sent.
     pub async fn sent(&self) {
         poll_fn(|context| {
             self.waker.register(context.waker());
@@ -96,7 +95,7 @@ impl Transit {
         .await;
     }
 
-    /// Runs the work that moves the bodies, until it ends or the place is lost.
+    /// Runs the future that proxies the bodies, and reserves memory while a body is stuck. Returns when the future ends or the account is evicted.
     pub async fn carry(&self, mut work: Pin<&mut impl Future>) {
         let (mut had_turn, mut backlog) = (false, None::<Load>);
         let watched = poll_fn(|context| {
@@ -111,7 +110,7 @@ impl Transit {
                 backlog.take_if(|load| load.bytes != bytes);
                 backlog.get_or_insert_with(|| self.place.load(bytes));
             } else {
-                // An HTTP/2 connection sends from a task of its own, which is ahead in the thread's queue by now.
+                // Yield once. An HTTP/2 connection sends from a separate async task, which is already ahead in the thread's run queue.
                 had_turn = true;
                 context.waker().wake_by_ref();
             }

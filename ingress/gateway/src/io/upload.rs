@@ -16,12 +16,12 @@ impl Upload {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Stops watching, because the body has ended or the task is already answering.
+    /// Disables the stall detection, because the body has ended or the task is already responding.
     pub fn end(&self) {
         self.0.store(OVER, Ordering::Relaxed);
     }
 
-    /// Returns when nothing has come for `patience`.
+    /// Returns once no bytes have arrived for `patience`.
     pub async fn stalls(&self, patience: Duration) {
         let mut before = 0;
         loop {

@@ -32,25 +32,25 @@ use super::passwords::Passwords;
 use super::state::Gateway;
 use super::{certificates, feed, tls};
 
-/// What the kernel keeps for a client that does not read, in bytes.
+/// How many unsent bytes the kernel buffers for a client that is not reading (`TCP_NOTSENT_LOWAT`).
 const UNSENT: u32 = 256 * 1024;
-/// In place of [`UNSENT`] if the container has a memory limit.
+/// The value to use instead of [`UNSENT`] if the container has a memory limit.
 const UNSENT_IF_CONFINED: u32 = 32 * 1024;
 
-/// How long the last worker takes new connections after the order to end.
+/// How long the last worker keeps accepting connections after the shutdown signal.
 const LAST_CALL: Duration = Duration::from_secs(1);
-/// How long there must be no connection before the process ends.
+/// The process exits once it has had no connections for this long.
 const QUIET: Duration = Duration::from_millis(200);
-/// How long the agent may take for the last report.
+/// The timeout for sending the final report to the agent.
 const LAST_REPORT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The agent's socket, such as `/run/skep-gateway/feed.sock`.
     pub feed: PathBuf,
-    /// After SIGTERM, connections that still have something to do are cut after this time.
+    /// How long active connections may stay open after SIGTERM.
     pub patience: Duration,
-    /// Connections that one address may have (IPv6: one /64), and open HTTP/2 requests.
+    /// The maximum number of connections per address (per /64 for IPv6). The same limit applies to open HTTP/2 requests.
     pub connections_of_client: u32,
     /// The memory limit of the container, in bytes.
     pub memory: Option<u64>,
@@ -83,15 +83,15 @@ fn failed(what: &'static str) -> impl Fn(std::io::Error) -> Error {
     move |error| Error::System(what, error)
 }
 
-/// Works until SIGTERM. When it returns, the process must end, since its threads go on.
+/// Serves clients until SIGTERM. The caller must then exit the process, because the worker's threads keep running.
 ///
 /// # Errors
 ///
 /// The process was not started by [`super::supervisor::supervise`], or the system has no memory or threads left.
 pub async fn work(options: Options) -> Result<(), Error> {
-    // pingora logs every client that leaves early. The gateway logs what matters by itself.
+    // Silence pingora, which logs every client that disconnects early. The gateway does its own logging.
     log::set_max_level(log::LevelFilter::Off);
-    // pingora's own timers need a thread that wakes up a hundred times a second.
+    // Use tokio's timers, because pingora's need a thread that wakes up a hundred times a second.
     pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed("waiting for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("waiting for signals"))?;
@@ -135,7 +135,7 @@ pub async fn work(options: Options) -> Result<(), Error> {
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
-        // No worker takes over. Connections that still arrive are served, or they would be lost with the sockets.
+        // No worker takes over. Keep accepting for a moment, because queued connections would be lost when the sockets close.
         _ = interrupt.recv() => drop(tokio::spawn(async move {
             tokio::time::sleep(LAST_CALL).await;
             replace.send_replace(true);
@@ -155,13 +155,13 @@ pub async fn work(options: Options) -> Result<(), Error> {
             }
         }
     };
-    // Connections that outlast the patience end with the process.
+    // Connections that outlast the drain timeout are closed when the process exits.
     tokio::time::timeout(options.patience, quiet).await.ok();
     report(&reports).await;
     Ok(())
 }
 
-/// Reports the last requests to the agent. If the agent is away, their counts are lost.
+/// Reports the remaining request counters to the agent. If the agent is unreachable, they are lost.
 async fn report(reports: &mpsc::Sender<feed::Ask>) {
     let (ask, is_done) = oneshot::channel();
     if reports.send(ask).await.is_ok() {
@@ -169,13 +169,12 @@ async fn report(reports: &mpsc::Sender<feed::Ask>) {
     }
 }
 
-/// Waits for the supervisor to end. The supervisor sends nothing after the sockets.
+/// Waits for the supervisor to exit. The supervisor sends nothing after the sockets.
 async fn ended(line: &mut UnixStream) {
     line.read_u8().await.ok();
 }
 
-/// Starts one thread for each socket of a protocol; the supervisor makes one socket for each core. Returns the senders that close the
-/// threads.
+/// Starts one thread per pair of HTTP and HTTPS sockets. The supervisor creates one pair per core. Returns a shutdown sender for each thread.
 fn start(
     gateway: &Arc<Gateway>,
     listeners: Vec<Listener>,
@@ -213,7 +212,7 @@ fn start(
                         Err(error) => tracing::error!(error = %chain(&error), "a socket cannot be used"),
                     }
                 }
-                // Until the process ends.
+                // The thread runs until the process exits.
                 std::future::pending::<()>().await;
             });
         };
@@ -226,7 +225,7 @@ fn start(
     Ok(threads)
 }
 
-/// On Linux, connections inherit these settings from the socket that they come from, which saves a system call for each.
+/// Sets the socket options on the listener. On Linux, accepted connections inherit them, which saves system calls.
 fn prepare(listener: &Listener, is_confined: bool) -> std::io::Result<()> {
     listener.socket.set_nonblocking(true)?;
     let socket = SockRef::from(&listener.socket);
@@ -238,10 +237,9 @@ fn prepare(listener: &Listener, is_confined: bool) -> std::io::Result<()> {
     socket.set_tcp_keepalive(&probes.with_retries(6))
 }
 
-/// A file with a certificate that nobody has signed anything with.
+/// Creates an in-memory file with a placeholder CA certificate.
 ///
-/// Certificates of tasks are not checked, but pingora makes no TLS connection without at least one authority, and a container
-/// may have none. Without this file, each thread would also keep all authorities of the system twice.
+/// The certificates of tasks are not verified. But pingora needs at least one CA to make a TLS connection, and a container may have none. Without this file, each thread would also keep two copies of all the system's CAs.
 fn authorities() -> Result<OwnedFd, Error> {
     let file = memfd_create("authorities", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed("making a file")(error.into()))?;

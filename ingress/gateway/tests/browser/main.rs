@@ -20,7 +20,7 @@ const PHP: u16 = 8001;
 const DJANGO: u16 = 8002;
 const WEBSOCKET: u16 = 8003;
 
-/// Answers at `NAME.test` over HTTP and HTTPS, with compression and with a cookie of the gateway beside the application's own.
+/// A service at `NAME.test` over HTTP and HTTPS, with compression, and with a gateway cookie in addition to the application's own.
 fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &str)>) -> Exposed {
     let mut labels = vec![
         (

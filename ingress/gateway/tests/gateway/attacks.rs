@@ -14,7 +14,7 @@ use crate::client::{PREFACE, ask, frame, get, http2, raw, request, rest, tls};
 use crate::stage::{Setting, Stage, until};
 use crate::task::{Task, feed};
 
-/// A gateway that gives its clients a second for what they have to do.
+/// Starts a gateway whose client timeouts are one second.
 async fn impatient(task: &Task) -> Stage {
     let setting = Setting {
         patience: Some(1000),
@@ -67,7 +67,7 @@ async fn silent_clients_are_cut_off() {
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
 }
 
-/// The limits are for clients. Tasks may take their time, and so may both ends of a WebSocket.
+/// The timeouts apply only to clients. Tasks may be slow, and so may both ends of a WebSocket.
 #[tokio::test]
 async fn patient_clients_are_not_cut_off() {
     let task = Task::new("a").await;
@@ -93,7 +93,7 @@ async fn clients_that_do_not_read_are_cut_off() {
     plain.write_all(ask.as_bytes()).await.unwrap();
     let mut secure = tls(stage.https(), "web.test", &["http/1.1"]).await.unwrap();
     secure.write_all(ask.as_bytes()).await.unwrap();
-    // The gateway closes both, and what it had sent by then is far from everything.
+    // The gateway closes both connections long before it has sent everything.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut left = Vec::new();
     plain.read_to_end(&mut left).await.ok();
@@ -161,7 +161,7 @@ async fn heads_may_be_large_but_not_endless() {
     );
 }
 
-/// An HTTP/2 client can keep a single answer or a single request waiting, while its connection is alive.
+/// An HTTP/2 client can stall a single response or a single request while its connection stays alive.
 #[tokio::test]
 async fn http2_requests_that_stop_are_ended() {
     let task = Task::new("a").await;
@@ -175,13 +175,13 @@ async fn http2_requests_that_stop_are_ended() {
     };
     let mut events = client.send_request(get("/events")).await.unwrap();
     events.frame().await.unwrap().unwrap();
-    // Nothing of this body ever comes.
+    // This body never arrives.
     let body = StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, Infallible>>());
     let upload = Request::post("https://web.test/")
         .body(BodyExt::boxed(body))
         .unwrap();
     assert!(client.send_request(upload).await.is_err());
-    // Nobody reads this answer until it is too late.
+    // The client does not read this response until it is too late.
     let download = client.send_request(get("/bytes/100000000")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(2500)).await;
     assert!(download.into_body().collect().await.is_err());
@@ -190,7 +190,7 @@ async fn http2_requests_that_stop_are_ended() {
     events.frame().await.unwrap().unwrap();
 }
 
-/// CVE-2023-44487: requests that are taken back at once do not count among those that a client may have open.
+/// CVE-2023-44487: requests that are reset at once do not count towards a client's limit of open requests.
 #[tokio::test]
 async fn rapid_resets_end_the_connection() {
     let task = Task::new("a").await;
@@ -199,7 +199,7 @@ async fn rapid_resets_end_the_connection() {
         let mut stream = hasty(&stage).await;
         let mut sent = 0;
         for id in (1..200_001_u32).step_by(2) {
-            // One request with its end: "GET https://web.test/silent".
+            // One complete request: "GET https://web.test/silent".
             let mut frames = frame(
                 1,
                 5,
@@ -220,7 +220,7 @@ async fn rapid_resets_end_the_connection() {
     }
 }
 
-/// CVE-2024-27316: a head in endless pieces, for which nothing is counted until it is complete.
+/// CVE-2024-27316: a head in endless CONTINUATION frames, which count for nothing until the head is complete.
 #[tokio::test]
 async fn endless_continuations_end_the_connection() {
     let task = Task::new("a").await;
@@ -230,7 +230,7 @@ async fn endless_continuations_end_the_connection() {
         .write_all(&frame(1, 1, 1, b"\x82\x87\x04\x01/\x41\x08web.test"))
         .await
         .unwrap();
-    // A header that nobody asked for, 16 kB each time.
+    // Each frame has an unknown header of 16 kB.
     let piece = frame(9, 0, 1, &b"\x00\x01a\x01b".repeat(3000));
     let mut sent = 0;
     while stream.write_all(&piece).await.and(stream.flush().await).is_ok() {
@@ -240,7 +240,7 @@ async fn endless_continuations_end_the_connection() {
     assert_eq!(get(stage.http(), "/").await["task"], "a");
 }
 
-/// An HTTP/2 connection whose client reads answers but does not look at them.
+/// Opens an HTTP/2 connection whose client reads and discards all responses.
 async fn hasty(stage: &Stage) -> impl tokio::io::AsyncWrite + Unpin + use<> {
     let stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
     let (mut read, mut write) = tokio::io::split(stream);
@@ -262,7 +262,7 @@ async fn one_address_cannot_take_all_connections() {
     for _ in 0..5 {
         open.push(TcpStream::connect(stage.http()).await.unwrap());
     }
-    // Each is served, so all are known to the gateway.
+    // Each connection is served, so the gateway has counted them all.
     for stream in &mut open {
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n")
@@ -272,7 +272,7 @@ async fn one_address_cannot_take_all_connections() {
     }
     let mut more = TcpStream::connect(stage.http()).await.unwrap();
     assert_eq!(rest(&mut more).await, "", "one too many");
-    // Another address is not concerned.
+    // Another address is not affected.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = socket
@@ -284,7 +284,7 @@ async fn one_address_cannot_take_all_connections() {
         .await
         .unwrap();
     assert!(rest(&mut other).await.starts_with("HTTP/1.1 200"));
-    // And a place that is free again can be taken.
+    // A freed slot can be used again.
     drop(open);
     loop {
         let mut stream = TcpStream::connect(stage.http()).await.unwrap();

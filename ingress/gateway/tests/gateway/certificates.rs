@@ -111,7 +111,7 @@ async fn an_acme_server_finds_the_proof_over_http() {
         answer.into_body().collect().await.unwrap().to_bytes(),
         "token.thumbprint"
     );
-    // Another token may be one of the task itself.
+    // Another token may belong to the task itself.
     let answer = ask(stage.http(), request("GET", "/.well-known/acme-challenge/other")).await;
     assert_eq!(crate::client::tale(answer).await["task"], "a");
 }
@@ -140,7 +140,7 @@ async fn an_acme_server_finds_the_proof_in_a_handshake() {
     // An OCTET STRING of 32 bytes.
     let expected = [&[4, 32], digest(&SHA256, b"token.thumbprint").as_ref()].concat();
     assert_eq!(proof.value, expected);
-    // A name that nobody proves must fail, and not get another certificate.
+    // A name without a challenge must fail, and must not get another certificate.
     assert!(
         tls(stage.https(), "other.example.com", &["acme-tls/1"])
             .await
@@ -179,7 +179,7 @@ async fn sessions_are_resumed() {
             .connect("web.test".try_into().unwrap(), stream)
             .await
             .unwrap();
-        // Tickets come with the first answer.
+        // Session tickets arrive with the first response.
         let request = b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n";
         tokio::io::AsyncWriteExt::write_all(&mut stream, request)
             .await

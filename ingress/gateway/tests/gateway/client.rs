@@ -23,12 +23,12 @@ pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub type Address = (&'static str, u16);
 
-/// Asks over a new HTTP/1.1 connection.
+/// Sends a request over a new HTTP/1.1 connection.
 pub async fn ask(address: Address, request: Request<Full<Bytes>>) -> Response<Incoming> {
     try_ask(address, request).await.unwrap()
 }
 
-/// As `ask`, where the gateway may close the connection instead.
+/// Like `ask`, but the gateway may close the connection instead.
 pub async fn try_ask(address: Address, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
@@ -44,7 +44,7 @@ pub fn request(method: &str, path: &str) -> Request<Full<Bytes>> {
     request.body(Full::default()).unwrap()
 }
 
-/// What the task says that it saw.
+/// Returns the task's description of the request that it received.
 pub async fn get(address: Address, path: &str) -> Value {
     tale(ask(address, request("GET", path)).await).await
 }
@@ -55,7 +55,7 @@ pub async fn tale(answer: Response<Incoming>) -> Value {
     serde_json::from_slice(&body).unwrap_or_else(|_| panic!("{status}: {body:?}"))
 }
 
-/// Sends these bytes, and gives all that comes back until the gateway closes the connection.
+/// Sends these bytes, and returns all that comes back until the gateway closes the connection.
 pub async fn raw(address: Address, bytes: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
@@ -68,7 +68,7 @@ pub async fn rest(stream: &mut TcpStream) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-/// With `protocols` of ALPN. Takes every certificate.
+/// Opens a TLS connection with these ALPN `protocols`. Accepts any certificate.
 pub async fn tls(address: Address, name: &str, protocols: &[&str]) -> std::io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));

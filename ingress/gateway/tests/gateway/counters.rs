@@ -9,7 +9,7 @@ use crate::client::{ask, http2, request};
 use crate::stage::{Stage, until};
 use crate::task::{Task, feed};
 
-/// Size of the answer's body.
+/// Returns the size of the response body.
 async fn get(stage: &Stage, path: &str) -> u64 {
     let answer = ask(stage.http(), request("GET", path)).await;
     answer.into_body().collect().await.unwrap().to_bytes().len() as u64
@@ -39,7 +39,7 @@ async fn each_request_is_counted_once_whichever_worker_has_it() {
     stage.upgrade();
     stage.answer().await;
     until(|| stage.workers().iter().all(|worker| !old.contains(worker))).await;
-    // The routes come anew, too.
+    // The routes are sent again, too.
     stage.tell(feed(&[&task])).await;
     for _ in 0..10 {
         sent += get(&stage, "/bytes/1").await;

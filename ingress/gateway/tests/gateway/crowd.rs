@@ -52,7 +52,7 @@ async fn echoes(socket: &mut TcpStream) -> bool {
     socket.write_all(b"echo").await.is_ok() && socket.read_exact(&mut [0; 4]).await.is_ok()
 }
 
-/// The most memory that the worker has had, in bytes, without the program itself.
+/// Returns the worker's peak memory in bytes, without the program itself.
 fn peak(stage: &Stage) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", stage.workers()[0])).unwrap();
     let bytes = |name| {
@@ -82,7 +82,7 @@ async fn clients_that_take_no_data_stay_within_the_memory() {
             ));
         }
         stream.write_all(&frames).await.unwrap();
-        // Each request gets the head of its answer, or is ended.
+        // Each request gets the head of its response, or is reset.
         while !waiting.is_empty()
             && let Some((_, id, _)) = next_frame(&mut stream).await
         {
@@ -129,7 +129,7 @@ async fn bursts_of_swollen_heads_stay_within_the_memory() {
 #[tokio::test]
 async fn a_full_gateway_makes_room_for_newcomers() {
     let task = Task::new("a").await;
-    // Room for about fifty WebSockets.
+    // This is enough memory for about fifty WebSockets.
     let mut stage = confined(&task, 20 * MIB).await;
     let mut modest = websocket(&stage, 2).await;
     let mut greedy = Vec::new();
@@ -206,6 +206,6 @@ async fn answers_that_nobody_takes_do_not_block_the_connection_to_a_task() {
     }
     let other = client.send_request(get(10_000_000)).await.unwrap();
     other.into_body().collect().await.unwrap();
-    // The other answer did not have to wait until the gateway gave up on the first ones.
+    // The other response did not have to wait until the gateway gave up on the first ones.
     stuck.remove(0).into_body().collect().await.unwrap();
 }

@@ -143,7 +143,7 @@ async fn an_answer_of_known_length_streams() {
     }
 }
 
-/// As when the user scrolls through photos.
+/// This happens when a user scrolls through photos.
 #[tokio::test]
 async fn a_client_may_take_back_hundreds_of_requests() {
     let task = Task::new("a").await;

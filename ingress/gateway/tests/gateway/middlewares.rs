@@ -70,13 +70,13 @@ async fn errors_have_the_page_of_another_service() {
         (&"pages".into(), &"/page-503".into())
     );
     assert_eq!(page["headers"]["host"][0], "web.test");
-    // Others stay.
+    // Other statuses are unchanged.
     let answer = ask(stage.http(), request("GET", "/status/404")).await;
     assert_eq!(
         answer.into_body().collect().await.unwrap().to_bytes(),
         "of the task"
     );
-    // Errors of the gateway itself have it, too.
+    // The gateway's own errors get the page, too.
     let absent = Task::absent("absent");
     stage.tell(feed(&[&absent])).await;
     let answer = ask(stage.http(), request("GET", "/")).await;
@@ -174,7 +174,7 @@ async fn large_answers_are_kept_back_if_the_router_says_so() {
     }
     stage.tell(feed(&chunked)).await;
     let answer = ask(stage.http(), request("GET", "/")).await;
-    // What came with the head is known before the client has anything.
+    // The body that arrived with the head is checked before anything is sent to the client.
     let is_refused = answer.status() == StatusCode::INTERNAL_SERVER_ERROR;
     assert!(is_refused || answer.into_body().collect().await.is_err());
 }

@@ -171,7 +171,7 @@ async fn one_connection_serves_many_requests() {
     }
     stream.write_all(last.as_bytes()).await.unwrap();
     assert!(rest(&mut stream).await.contains("\"path\":\"/3\""));
-    // All at once: the answers come in order.
+    // Pipelined requests get their responses in order.
     let answers = raw(stage.http(), &format!("{other}{other}{last}")).await;
     let paths: Vec<&str> = answers
         .matches("\"path\":\"/2\"")
@@ -180,7 +180,7 @@ async fn one_connection_serves_many_requests() {
     assert_eq!(paths.len(), 3, "{answers}");
 }
 
-/// A client that is still sending when the answer comes must not lose it to a reset.
+/// A client that is still sending when the response comes must not lose it to a reset.
 #[tokio::test]
 async fn an_early_answer_to_a_large_upload_arrives() {
     let task = Task::new("a").await;
@@ -269,7 +269,7 @@ async fn large_bodies_pass_in_little_memory() {
 #[tokio::test]
 async fn events_are_not_kept_back() {
     let task = Task::new("a").await;
-    // Not even if answers are compressed.
+    // The same holds if responses are compressed.
     let labels = [
         ("traefik.http.routers.web.middlewares", "small"),
         ("traefik.http.middlewares.small.compress", "true"),
@@ -354,7 +354,7 @@ async fn a_websocket_passes_over_tls_too() {
     let task = Task::new("a").await;
     let stage = Stage::new(feed(&[&task])).await;
     let mut stream = tls(stage.https(), "web.test", &["http/1.1"]).await.unwrap();
-    // The first message comes before the answer.
+    // The first message is sent before the response.
     let upgrade =
         "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nearly";
     stream.write_all(upgrade.as_bytes()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Starts a gateway and tells it its routes, as the node's agent does.
+//! Starts a gateway and sends it its routes, as the node's agent does.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -24,17 +24,17 @@ use tokio::sync::{mpsc, watch};
 
 const VARIABLE: &str = "SKEP_GATEWAY_STAGE";
 
-/// What the processes of a gateway are told.
+/// The settings of a gateway's processes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Setting {
     pub folder: PathBuf,
     pub http: u16,
     pub https: u16,
-    /// Of one client.
+    /// The limit for one client.
     pub connections: u32,
-    /// Milliseconds in place of the seconds that a client has.
+    /// Replaces the client timeouts, in milliseconds.
     pub patience: Option<u64>,
-    /// In place of the container's limit, in bytes.
+    /// Replaces the container's memory limit, in bytes.
     pub memory: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ impl Stage {
         Stage::with(Setting::new(), feed).await
     }
 
-    /// Returns when the gateway works by the feed.
+    /// Returns once the gateway has applied the feed.
     pub async fn with(mut setting: Setting, feed: Feed) -> Stage {
         let folder = tempfile::tempdir().unwrap();
         setting.folder = folder.path().to_owned();
@@ -117,7 +117,7 @@ impl Stage {
         let supervisor = Command::new(std::env::current_exe().unwrap())
             .args(["stage::supervisor", "--exact", "--ignored", "--nocapture"])
             .env(VARIABLE, serde_json::to_string(&setting).unwrap())
-            // As the program `skep` sets it for itself.
+            // The program `skep` sets the same for itself.
             .env("MALLOC_ARENA_MAX", "2")
             .stdin(Stdio::null())
             .stdout(File::create(folder.path().join("stdout")).unwrap())
@@ -136,13 +136,13 @@ impl Stage {
         stage
     }
 
-    /// Tells the gateway something new, and gives its answer.
+    /// Sends a new feed to the gateway, and returns its report.
     pub async fn tell(&mut self, feed: Feed) -> Value {
         self.feed.send_replace(feed);
         self.answer().await
     }
 
-    /// The next answer of any worker.
+    /// Returns the next report of any worker.
     pub async fn answer(&mut self) -> Value {
         tokio::select! {
             biased;
@@ -187,9 +187,9 @@ impl Stage {
         std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default()
     }
 
-    /// Once the gateway has ended: all requests that it reported, by router.
+    /// Returns all requests that the gateway reported, by router. Call this after the gateway has exited.
     pub async fn counted(&self) -> BTreeMap<String, Counts> {
-        // This one and that for new connections are left.
+        // Only this handle and the one for new connections are left.
         until(|| Arc::strong_count(&self.counted) == 2).await;
         let mut routers = BTreeMap::<String, Counts>::new();
         for one in self.counted.lock().drain(..) {
@@ -224,14 +224,14 @@ impl Drop for Stage {
     }
 }
 
-/// Waits for something that has to come.
+/// Waits until the condition holds.
 pub async fn until(mut is_true: impl FnMut() -> bool) {
     while !is_true() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// What a gateway runs: this program, by way of a file that a test can replace.
+/// Installs the gateway's program: this test program, behind a file that a test can replace.
 fn install(folder: &Path) {
     let (new, program) = (folder.join("new"), folder.join("program"));
     let own = std::env::current_exe().unwrap();
@@ -295,6 +295,6 @@ fn run<E: std::fmt::Debug>(process: impl Future<Output = Result<(), E>>) {
     if let Err(error) = &ended {
         eprintln!("{error:?}");
     }
-    // Threads of a worker go on.
+    // A worker's threads keep running.
     std::process::exit(i32::from(ended.is_err()));
 }

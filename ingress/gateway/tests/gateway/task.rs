@@ -31,7 +31,7 @@ pub type Body = BoxBody<Bytes, Infallible>;
 
 pub struct Task {
     pub backend: Backend,
-    /// Lets `/events` go on.
+    /// Triggers the next event of `/events`.
     pub next: Arc<Notify>,
     server: Option<JoinHandle<()>>,
 }
@@ -46,7 +46,7 @@ impl Task {
         Task::serving(id, Some(crate::certificates::acceptor())).await
     }
 
-    /// Does with each connection what a test says.
+    /// A server that handles each connection with the test's function.
     pub async fn raw<F: Future<Output = ()> + Send + 'static>(
         id: &str,
         serve: impl Fn(TcpStream) -> F + Send + Sync + 'static,
@@ -164,7 +164,7 @@ async fn answer(mut request: Request<Incoming>, id: &str, events: Arc<Notify>) -
     }
 }
 
-/// What the task saw.
+/// Describes the request as the task received it.
 async fn tale(request: Request<Incoming>, id: &str) -> Value {
     let (head, body) = request.into_parts();
     let mut headers = BTreeMap::<String, Vec<String>>::new();
@@ -203,7 +203,7 @@ fn status(path: &str) -> Response<Body> {
         .unwrap()
 }
 
-/// Never more than a part of it is in memory.
+/// Streams the body, so that only a part of it is in memory.
 fn bytes(mut left: usize) -> Response<Body> {
     let part = Bytes::from(vec![b'x'; 64 * 1024]);
     let (sender, receiver) = mpsc::channel(1);

@@ -39,7 +39,7 @@ async fn errors_have_the_status_that_traefik_gives_them() {
         StatusCode::BAD_GATEWAY,
         "a task that breaks off"
     );
-    // Its queue takes one connection, and nobody takes that from it.
+    // Its accept queue holds one connection, and the server never accepts.
     let full = Task::absent("full");
     let address = SocketAddr::new(full.backend.address, PORT);
     let socket = TcpSocket::new_v4().unwrap();
@@ -60,7 +60,7 @@ async fn a_task_that_refuses_costs_no_request() {
     let stage = Stage::new(feed(&[&one, &other])).await;
     for _ in 0..20 {
         assert_eq!(get(stage.http(), "/").await["task"], "a");
-        // Also one that may not be sent twice: nothing of it was sent.
+        // Even a non-idempotent request is retried, because nothing of it was sent.
         assert_eq!(
             tale(ask(stage.http(), request("POST", "/")).await).await["task"],
             "a"
@@ -68,7 +68,7 @@ async fn a_task_that_refuses_costs_no_request() {
     }
 }
 
-/// A task that reads a request and says nothing may have done what it asks for.
+/// A task that reads a request and does not respond may have executed it.
 #[tokio::test]
 async fn only_harmless_requests_are_repeated() {
     let asked = Arc::new(AtomicU32::new(0));
@@ -102,7 +102,7 @@ async fn is_complete(answer: hyper::Result<Response<Incoming>>) -> bool {
     }
 }
 
-/// A file that was cut off must not look like a short one. If the gateway learns of the end soon enough, it does not even begin to answer.
+/// A truncated file must not look like a short one. If the gateway notices the truncation early enough, it sends no response at all.
 #[tokio::test]
 async fn a_broken_answer_never_looks_complete() {
     for head in [
@@ -146,7 +146,7 @@ async fn a_stopped_task_costs_no_request() {
 
 #[tokio::test]
 async fn a_connection_that_the_task_closes_is_no_error() {
-    // It closes each connection when it has a second request, without an answer: as if it had been idle for too long.
+    // The task closes each connection at its second request without a response, as after an idle timeout.
     let task = Task::raw("a", async |mut stream| {
         assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
         stream

@@ -17,7 +17,7 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     let task = Task::new("a").await;
     let mut stage = Stage::new(feed(&[&task])).await;
     let old = stage.workers();
-    // A download that lasts, a connection between two requests, and new clients all the time.
+    // The load: a long download, an idle keep-alive connection, and a steady stream of new clients.
     let mut events = ask(stage.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
     let mut waiting = TcpStream::connect(stage.http()).await.unwrap();
@@ -36,7 +36,7 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     });
 
     stage.upgrade();
-    // The new worker hears of the routes, and then the old one is told to end.
+    // The new worker gets the routes, and then the old one is told to exit.
     stage.answer().await;
     until(|| stage.workers().len() == 2).await;
     let closed = get_closed(&mut waiting, again).await;
@@ -55,7 +55,7 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     assert_eq!(get(stage.http(), "/").await["task"], "a");
 }
 
-/// Asks again and again on one connection, until the gateway closes it after an answer.
+/// Repeats a request on one connection, until the gateway closes it after a response.
 async fn get_closed(stream: &mut TcpStream, request: &[u8]) -> String {
     loop {
         stream.write_all(request).await.unwrap();
@@ -78,7 +78,7 @@ async fn a_broken_program_replaces_nothing() {
     let program = stage.folder.path().join("program");
     std::fs::remove_file(&program).unwrap();
     std::fs::copy("/bin/false", &program).unwrap();
-    // It looks every second.
+    // The supervisor checks every second.
     tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
     assert_eq!(stage.workers(), old);
     assert_eq!(get(stage.http(), "/").await["task"], "a");
@@ -90,7 +90,7 @@ async fn no_connection_is_refused_while_a_worker_starts_again() {
     let mut stage = Stage::new(feed(&[&task])).await;
     let old = stage.workers()[0];
     kill(old, Signal::SIGKILL).unwrap();
-    // The answer comes from the next worker, which the client does not know.
+    // The response comes from the next worker, and the client does not notice.
     assert_eq!(get(stage.http(), "/").await["task"], "a");
     assert_eq!(stage.answer().await["applied"], true);
     assert_ne!(stage.workers()[0], old);

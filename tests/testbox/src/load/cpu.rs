@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 
 use crate::arguments::Arguments;
 
-/// Keeps a CPU from falling asleep, and leaves as much as it can to the other half of its core.
+/// Keeps a CPU out of its idle states, and leaves as much as possible to its sibling hyperthread.
 pub fn awake(arguments: &Arguments<'_>) -> Result<(), String> {
     pin(arguments)?;
     loop {
@@ -28,7 +28,7 @@ pub fn pin(arguments: &Arguments<'_>) -> Result<(), String> {
         .map_err(|error| format!("--cpu {number}: {error}"))
 }
 
-/// What this process has used so far, with what the kernel did for it.
+/// Returns this process's CPU time so far, in user and kernel mode.
 pub fn cpu() -> Result<Duration, String> {
     let used = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID);
     used.map(Duration::from)

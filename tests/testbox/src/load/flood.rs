@@ -11,9 +11,9 @@ use nix::sys::socket::{MsgFlags, MultiHeaders, sendmmsg};
 use super::run::{Options, Outcome};
 use super::target::{self, MESSAGE};
 
-/// Datagrams that are handed to the kernel at once: the way is to cost more than the calls.
+/// The number of datagrams per system call. Batching makes the network path cost more than the calls.
 const BATCH: usize = 32;
-/// The last ones arrive within it.
+/// The last datagrams arrive within this time.
 const SETTLED: Duration = Duration::from_millis(20);
 
 pub fn flood(options: &Options) -> Result<Outcome, String> {
@@ -35,7 +35,7 @@ pub fn flood(options: &Options) -> Result<Outcome, String> {
     })
 }
 
-/// A thousand or so.
+/// Sends about a thousand datagrams.
 fn send(socket: &UdpSocket) -> nix::Result<()> {
     let message = [b'd'; MESSAGE];
     let slices = [[IoSlice::new(&message)]; BATCH];
@@ -49,7 +49,7 @@ fn send(socket: &UdpSocket) -> nix::Result<()> {
             [],
             MsgFlags::empty(),
         ) {
-            // A full queue, or word of an earlier one that was refused, is no end.
+            // A full queue, or an ICMP error for an earlier datagram, is not fatal.
             Ok(_) | Err(Errno::ENOBUFS | Errno::EINTR | Errno::ECONNREFUSED) => {}
             Err(error) => return Err(error),
         }

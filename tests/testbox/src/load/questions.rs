@@ -1,5 +1,4 @@
-//! `load --kind questions`: keeps a fixed number of queries open at a name server, and measures how long each answer takes. Also sets
-//! the timeout after which a query counts as lost.
+//! `load --kind questions`: keeps a fixed number of queries in flight to a name server, and measures each response time. Also sets the timeout after which a query counts as lost.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -8,14 +7,14 @@ use std::time::{Duration, Instant};
 use super::run::{Options, Outcome};
 use crate::resolve;
 
-/// What was not answered by then is lost.
+/// A query without a response after this time is lost.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 struct Asker {
     socket: UdpSocket,
     question: Vec<u8>,
     next: u16,
-    /// When the question of each number was asked, while it is open.
+    /// The send time of each query in flight, by its id.
     asked: Vec<Option<Instant>>,
 }
 
@@ -28,7 +27,7 @@ impl Asker {
     }
 }
 
-/// Asks for the address of `name`. Whoever sends a question back as it is has answered it, too.
+/// Queries the address of `name`. A server that echoes a query unchanged counts as having responded.
 pub fn questions(options: &Options, name: &str) -> Result<Outcome, String> {
     let question = resolve::query(name, resolve::A, [0, 0])?;
     ask(options, question).map_err(|error| format!("ask {}: {error}", options.address))
@@ -57,10 +56,10 @@ fn ask(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome> {
                 now = Instant::now();
                 let number = usize::from(u16::from_be_bytes([answer[0], answer[1]]));
                 let Some(asked) = asker.asked[number].take() else {
-                    // It was given up.
+                    // This query has already timed out.
                     continue;
                 };
-                // The low bits of the fourth byte say whether it is one (RFC 1035, 4.1.1).
+                // The low bits of the fourth byte are the response code (RFC 1035, 4.1.1).
                 if length < 12 || answer[3] & 15 != 0 {
                     outcome.failed += 1;
                 } else {

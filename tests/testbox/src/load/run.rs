@@ -5,7 +5,7 @@ use std::time::Duration;
 
 pub struct Options {
     pub address: SocketAddr,
-    /// Connections side by side, or questions that are on their way at once.
+    /// The number of parallel connections, or of queries in flight.
     pub flows: usize,
     pub length: Duration,
 }
@@ -16,7 +16,7 @@ pub struct Outcome {
     pub elapsed: Duration,
     /// Exchanges, connections or datagrams that arrived.
     pub count: u64,
-    /// Bytes that arrived, of a stream.
+    /// For a stream, the bytes that arrived.
     pub bytes: u64,
     pub failed: u64,
     /// How long each took.

@@ -11,10 +11,10 @@ use nix::sys::socket::sockopt::TcpCongestion;
 use super::run::{Options, Outcome};
 use super::target::{CONNECTS, MESSAGE, REQUESTS, STREAM, exchange, first_word, open};
 
-/// Connections that failed one after the other, and end it.
+/// The run ends after this many consecutive failed connections.
 const FAILURES: u64 = 3;
 
-/// Every flow on a thread of its own, all at once.
+/// Runs all flows in parallel, each on its own thread.
 fn side_by_side(
     options: &Options,
     flow: impl Fn(&Options) -> std::io::Result<Outcome> + Sync,
@@ -33,7 +33,7 @@ fn side_by_side(
     })
 }
 
-/// Connected, and the first message is said.
+/// Connects and sends the first message.
 fn begin(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     let mut connection = open(options.address)?;
     connection.set_nodelay(true)?;
@@ -41,11 +41,10 @@ fn begin(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     Ok(connection)
 }
 
-/// What Linux uses unless it is told otherwise. A machine may have been: under BBR, for one, a stream's speed depends on
-/// timers more than on the way it takes.
+/// Linux's default. A machine may be configured differently, and with BBR, for example, a stream's speed depends more on timers than on the network path.
 const CONGESTION_CONTROL: &str = "cubic";
 
-/// As many bytes as go through.
+/// Sends as many bytes as possible.
 pub fn stream(options: &Options) -> Result<Outcome, String> {
     side_by_side(options, |options| {
         let mut connection = begin(options, STREAM)?;
@@ -56,7 +55,7 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
             connection.write_all(&bytes)?;
         }
         connection.shutdown(Shutdown::Write)?;
-        // What is still on its way arrives first.
+        // Waits for the data in flight to arrive.
         let mut taken = [0; MESSAGE];
         connection.read_exact(&mut taken)?;
         Ok(Outcome {
@@ -68,7 +67,7 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
     })
 }
 
-/// Question and answer, one after the other, on one connection.
+/// Sends requests one after the other on one connection.
 pub fn requests(options: &Options) -> Result<Outcome, String> {
     side_by_side(options, |options| {
         let mut connection = begin(options, REQUESTS)?;
@@ -90,7 +89,7 @@ pub fn requests(options: &Options) -> Result<Outcome, String> {
     })
 }
 
-/// A connection for each question.
+/// Opens a connection for each request.
 pub fn connects(options: &Options) -> Result<Outcome, String> {
     side_by_side(options, |options| {
         let mut outcome = Outcome::default();

@@ -15,23 +15,23 @@ use super::cpu::{cpu, pin};
 use crate::arguments::Arguments;
 use crate::serve;
 
-/// Bytes of every message but those of a stream.
+/// The size of every message except those of a stream, in bytes.
 pub const MESSAGE: usize = 64;
-/// The first byte of a connection's first message says what it wants: this one, an answer to each message.
+/// The first byte of a connection's first message selects its mode. This mode sends a response to each message.
 pub const REQUESTS: u8 = b'r';
-/// One answer.
+/// This mode sends one response.
 pub const CONNECTS: u8 = b'c';
-/// To send without end, and to be told how much arrived.
+/// In this mode, the client sends a stream and is told how much arrived.
 pub const STREAM: u8 = b's';
-/// To be told what was used and counted so far.
+/// This mode reports the CPU time and the counts so far.
 const REPORT: u8 = b'u';
 
-/// Where nothing is said, nothing is waited for.
+/// The timeout for an idle connection.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Datagrams that are taken at once.
+/// The number of datagrams per system call.
 const BATCH: usize = 32;
 
-/// Serves until the process is killed; `--port` has a second one above it, whose datagrams are only counted.
+/// Serves until the process is killed. Datagrams to the port above `--port` are only counted.
 pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
     pin(arguments)?;
     let address = arguments.value("--listen").unwrap_or("0.0.0.0").parse();
@@ -74,7 +74,7 @@ impl Target {
         std::thread::spawn(move || send_back(&echo));
         std::thread::spawn(move || count_all(&count, &counter));
         for connection in self.listener.incoming() {
-            // A client that ended in the middle is its own business.
+            // A client that disconnects early is no error.
             if let Err(error) = connection.and_then(|connection| answer(connection, &counted)) {
                 eprintln!("connection ended: {error}");
             }
@@ -82,7 +82,7 @@ impl Target {
     }
 }
 
-/// Short connections are served here and now: a thread for each would cost more than the way to it.
+/// Serves short connections inline, because a thread for each would cost more than the network path.
 fn answer(mut connection: TcpStream, counted: &AtomicU64) -> std::io::Result<()> {
     connection.set_read_timeout(Some(PATIENCE))?;
     let mut message = [0; MESSAGE];
@@ -150,7 +150,7 @@ fn count_all(socket: &UdpSocket, counted: &AtomicU64) {
             .iter_mut()
             .map(|buffer| [IoSliceMut::new(buffer)])
             .collect();
-        // One is waited for, and the others that are there are taken with it.
+        // Waits for one datagram, and also takes the others that are queued.
         let flags = MsgFlags::MSG_WAITFORONE;
         match recvmmsg(socket.as_raw_fd(), &mut headers, slices.iter_mut(), flags, None) {
             Ok(taken) => {
@@ -194,7 +194,7 @@ pub fn ask(address: SocketAddr) -> Result<Report, String> {
     })
 }
 
-/// One message on a connection of its own, and its answer. The target closes first: whoever does keeps the port for a minute.
+/// Sends one message on a new connection, and returns the response. The target closes first, because the side that does keeps its port in TIME_WAIT for a minute.
 pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE]> {
     let mut connection = open(address)?;
     let mut message = [kind; MESSAGE];

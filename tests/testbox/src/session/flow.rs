@@ -15,11 +15,11 @@ pub struct Options {
     pub target: SocketAddr,
     pub source: Option<IpAddr>,
     pub kind: Kind,
-    /// Pause between an answer and the next question.
+    /// The delay between a response and the next request.
     pub interval: Duration,
-    /// Bytes in a second that a stream is to send.
+    /// The rate of a stream, in bytes per second.
     pub rate: u64,
-    /// How long an answer, or a connection, may take before it counts as lost.
+    /// The timeout for a response or a connect.
     pub grace: Duration,
 }
 
@@ -60,38 +60,37 @@ const MIN_RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Flow {
     pub number: usize,
-    /// Empty as long as all is well.
+    /// The error, or empty.
     pub error: &'static str,
     /// Host name of the server.
     pub task: String,
     pub opened_unix_ms: u128,
-    /// 0 as long as it lives.
+    /// When the session ended, or 0 while it runs.
     pub ended_unix_ms: u128,
-    /// The client's.
+    /// The client's port.
     pub port: u16,
     pub exchanges: u64,
     pub bytes: u64,
-    /// The longest wait for an answer, or for the next bytes of a stream.
+    /// The longest wait for a response, or for the next bytes of a stream.
     pub gap: Duration,
     pub gap_began_unix_ms: u128,
-    /// Answers of another server than the first, which only a flow of datagrams can have.
+    /// The number of responses from another server than the first. Only a UDP flow can have them.
     pub changed: u64,
     kind: Kind,
     wire: Option<Wire>,
-    /// Since when something is waited for.
+    /// When the current wait began.
     waiting: Option<Instant>,
-    /// When the next question is due.
+    /// When the next request is due.
     due: Option<Instant>,
-    /// Whether it spoke at the end.
+    /// Whether the final request was sent.
     said_last_word: bool,
     interval: Duration,
-    /// What came of a line that is not complete.
+    /// The received part of an incomplete line.
     partial: Vec<u8>,
     next_line: u64,
 }
 
-/// A node may die between its acknowledgement of a question and the answer. Then the client has nothing to send again, and
-/// nobody could tell it that the connection is over, unless it asks.
+/// A node may die after it has acknowledged a request and before it responds. The client then has nothing to retransmit, and learns that the connection is dead only through a keepalive.
 fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     const SECONDS: u32 = 1;
     socket::setsockopt(stream, sockopt::TcpKeepIdle, &SECONDS)?;
@@ -101,7 +100,7 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
 }
 
 impl Flow {
-    /// A session, ended with an error already if it could not be opened.
+    /// Opens a session. If that fails, the session has already ended with an error.
     pub fn open(number: usize, options: &Options) -> Self {
         let mut flow = Self {
             number,
@@ -153,7 +152,7 @@ impl Flow {
         stream.write_all(first.as_bytes())?;
         let mut hello = Vec::new();
         let mut byte = [0];
-        // Byte by byte: what follows the hello belongs to the session.
+        // Reads byte by byte, because what follows the greeting line belongs to the session.
         while !hello.ends_with(b"\n") {
             stream.read_exact(&mut byte)?;
             hello.push(byte[0]);
@@ -189,7 +188,7 @@ impl Flow {
         })
     }
 
-    /// Sends what is due. `end`: since when only the last sign of life is waited for.
+    /// Sends what is due. `end` is the time since which the session only waits for its last exchange.
     pub fn act(&mut self, now: Instant, end: Option<Instant>, options: &Options) {
         if end.is_some_and(|end| now >= end + options.grace) {
             return self.end("timeout");
@@ -202,7 +201,7 @@ impl Flow {
         }
     }
 
-    /// A stream only listens, and would wait for a dead server as long as it is let: what it says is refused.
+    /// A stream only receives, and would wait for a dead server until its timeout. Sending a final line triggers a reset instead.
     fn owes_last_word(&self) -> bool {
         self.waiting.is_none() || (self.kind == Kind::Stream && !self.said_last_word)
     }
@@ -212,7 +211,7 @@ impl Flow {
         let question = format!("{}\n", self.exchanges);
         let result = match &mut self.wire {
             Some(Wire::Tcp(stream)) => stream.write_all(question.as_bytes()),
-            // A datagram that is refused may be answered the next time.
+            // A rejected datagram may get a response the next time.
             Some(Wire::Udp(socket)) => socket.send(question.as_bytes()).map(drop).or(Ok(())),
             None => Ok(()),
         };
@@ -224,7 +223,7 @@ impl Flow {
         }
     }
 
-    /// Takes what came. `ending`: it was the last sign of life that was wanted.
+    /// Reads the available data. `ending` means that this is the last exchange.
     pub fn read(&mut self, buffer: &mut [u8], now: Instant, ending: bool) {
         let result = match &mut self.wire {
             Some(Wire::Tcp(stream)) => stream.read(buffer),
@@ -274,7 +273,7 @@ impl Flow {
         }
     }
 
-    /// Whether all complete lines are the ones that had to come.
+    /// Returns whether all complete lines are the expected ones.
     fn take_lines(&mut self, bytes: &[u8]) -> bool {
         self.partial.extend_from_slice(bytes);
         while let Some(end) = self.partial.iter().position(|byte| *byte == b'\n') {
@@ -315,7 +314,7 @@ impl Flow {
     }
 }
 
-/// A connection from the wanted source; the time to make it is bounded.
+/// Connects from the configured source address, with a timeout.
 fn dial(options: &Options) -> std::io::Result<TcpStream> {
     let Some(source) = options.source else {
         return TcpStream::connect_timeout(&options.target, options.grace);

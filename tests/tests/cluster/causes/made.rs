@@ -16,9 +16,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const HERE: &str = "node.hostname==node1";
 /// UDP port of the service that finds no node.
 const PORT: &str = "8099";
-/// All that a node and its managers say to each other.
+/// Drops all traffic between a node and its managers.
 const TO_MANAGERS: &str = "-p tcp -m multiport --ports 2377 -j DROP";
-/// Switches the stand-in for processors to busy.
+/// This file makes the fake CPU statistics show a busy host.
 const BUSY: &str = "/run/busy";
 
 fn sh(node: &Node, script: &str) -> Result<()> {
@@ -47,7 +47,7 @@ pub fn short_life(Parts { first, cut, .. }: Parts) -> Result<()> {
         .map(drop)
 }
 
-/// Two that are updated later.
+/// Creates two services that are updated later.
 pub fn healthy_services(first: &Node) -> Result<()> {
     for (name, then) in [("paused", "pause"), ("undone", "rollback")] {
         let options = [
@@ -67,8 +67,7 @@ pub fn healthy_services(first: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The node has processors of its own as far as its agent sees, until what is returned is dropped: work on the real ones would harm
-/// whatever else this machine does.
+/// Gives the node's agent fake CPU statistics until the result is dropped. Real load would harm whatever else this machine does.
 pub fn own_processors(first: &Node) -> Result<Load> {
     let script = workspace().join("tests/tests/clients/processors.py");
     let program = first.start_program(&["python3", &script.display().to_string(), "/run/stat", BUSY])?;
@@ -78,14 +77,14 @@ pub fn own_processors(first: &Node) -> Result<Load> {
     Ok(program)
 }
 
-/// Busy processors, and little memory, for the same reason.
+/// Fakes busy CPUs and low memory, for the same reason.
 pub fn work_on_the_host(first: &Node) -> Result<()> {
     let script = "sed 's/^MemAvailable: .*/MemAvailable: 100000 kB/' /proc/meminfo >/run/meminfo
          mount --bind /run/meminfo /proc/meminfo";
     sh(first, &format!("touch {BUSY}\n{script}"))
 }
 
-/// The node works, but a firewall parts it from all managers. So it misses that all nodes get new certificates.
+/// The node works, but a firewall separates it from all managers. So it misses the renewal of all certificates.
 pub fn cut_off(Parts { first, cut, .. }: Parts) -> Result<()> {
     sh(
         cut,
@@ -95,7 +94,7 @@ pub fn cut_off(Parts { first, cut, .. }: Parts) -> Result<()> {
     first.docker_ok(&rotate).map(drop)
 }
 
-/// 9 % of the disk are free at once, and then less and less, until what is returned is dropped.
+/// Leaves 9 % of the disk free, and then keeps filling it until the result is dropped.
 pub fn fill_slowly(full: &Node) -> Result<Load> {
     let script = "cd /var/lib/skep
          set -- $(df --output=avail,size . | tail -1)
@@ -136,7 +135,7 @@ pub fn bad_services(first: &Node) -> Result<()> {
     first.skep(&["cron", "run", "broken"]).map(drop)
 }
 
-/// 50 a second, until what is returned is dropped.
+/// Sends 50 packets per second that the node drops, until the result is dropped.
 pub fn packets_for_nobody(cluster: &Cluster, to: &Node) -> Result<Load> {
     let send = format!(
         "import socket, time\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\nwhile True:\n  s.sendto(b'x', ('{}', {PORT}))\n  \
@@ -146,7 +145,7 @@ pub fn packets_for_nobody(cluster: &Cluster, to: &Node) -> Result<Load> {
     cluster.client.start_program(&["python3", "-c", &send])
 }
 
-/// One that lasts three more days of its three months.
+/// Adds a three-month certificate that expires in three days.
 pub fn certificate(cluster: &Cluster, first: &Node) -> Result<()> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(["short.example.com".to_string()])?;
@@ -174,7 +173,7 @@ pub fn move_address(Parts { first, full, .. }: Parts) -> Result<()> {
     first.skep(&["ingress", "move", ADDRESS, to.name()]).map(drop)
 }
 
-/// Ends all of it but what ends by itself.
+/// Repairs all faults, except those that end by themselves.
 pub fn mend(Parts { first, full, cut }: Parts) -> Result<()> {
     sh(
         cut,
@@ -188,7 +187,7 @@ pub fn mend(Parts { first, full, cut }: Parts) -> Result<()> {
     Ok(())
 }
 
-/// Creates a service with a schedule that is due once, after this time; when that is.
+/// Creates a service whose schedule is due once, after `after`. Returns that time.
 pub fn due_in(first: &Node, after: Duration) -> Result<SystemTime> {
     let due = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + after.as_secs();
     let (second, minute, hour) = (due % 60, due / 60 % 60, due / 3600 % 24);

@@ -11,17 +11,16 @@ use skep_tests::{Cluster, Webhook, until, workspace};
 use crate::PATIENCE;
 
 const RULES: &str = "packaging/prometheus/skep.rules.yml";
-/// All that have fired until now.
+/// The query for all alerts that have fired so far.
 const FIRED: &str = "last_over_time(ALERTS{alertstate=\"firing\"}[1h])";
-/// What belongs to the machine, and not to the test: the disk of Docker, and the processors of nodes without their own
-/// (`made::own_processors`).
+/// The series that describe the machine and not the test: Docker's disk, and the CPUs of nodes without fake statistics (`made::own_processors`).
 const NOT_OURS: &str = "skep_node_filesystem_.*;.*;/var/lib/docker|skep_node_cpu_seconds_total;node[^1];";
-/// How long something must be wrong before the webhook hears of it.
+/// How long a fault must last before the webhook gets an alert.
 const AFTER: &str = "4s";
 /// The label that says what an alert is about.
 const SUBJECTS: [&str; 5] = ["node", "service", "names", "address", "instance"];
 
-/// About one fault.
+/// A webhook notification about one fault.
 #[derive(Debug)]
 struct Said {
     state: String,
@@ -60,7 +59,7 @@ fn hastened(rules: &str) -> Result<String> {
 }
 
 impl Watch<'_> {
-    /// On the client, outside the swarm.
+    /// Starts Prometheus on the client, outside the swarm.
     pub fn start(cluster: &Cluster) -> Result<Watch<'_>> {
         let first = cluster.node(1);
         let webhook = Webhook::start(&cluster.client)?;
@@ -91,7 +90,7 @@ impl Watch<'_> {
         Ok(alerts.collect())
     }
 
-    /// All targets were read often enough for each rule, and none of them even begins to fire.
+    /// Checks that all targets were scraped often enough for each rule, and that no alert is even pending.
     pub fn is_silent(&self) -> Result<()> {
         let (_, took) = until("metrics of three managers", PATIENCE, || {
             let read = self.prometheus.ask("count_over_time(up[1m]) > 5 and up == 1")?;
@@ -104,7 +103,7 @@ impl Watch<'_> {
         Ok(())
     }
 
-    /// A rule without a cause here may never fire.
+    /// Checks that each rule has fired. A rule that this test does not provoke might never fire.
     pub fn has_heard_each_rule(&self) -> Result<()> {
         let fired = self.alerts(FIRED)?;
         let rules = std::fs::read_to_string(workspace().join(RULES))?;
@@ -117,7 +116,7 @@ impl Watch<'_> {
         Ok(())
     }
 
-    /// Waits until all these alerts have fired, and the webhook has heard these texts.
+    /// Waits until all these alerts have fired, and the webhook has received these texts.
     pub fn says(&self, alerts: &[&str], texts: &[&str]) -> Result<()> {
         let mut left: BTreeSet<&str> = alerts.iter().chain(texts).copied().collect();
         let begin = std::time::Instant::now();
@@ -142,7 +141,7 @@ impl Watch<'_> {
         Ok(())
     }
 
-    /// What the webhook heard of each fault, by its id.
+    /// Returns the webhook's notifications for each fault, by fault id.
     fn told(&self) -> BTreeMap<String, Vec<Said>> {
         let mut told: BTreeMap<String, Vec<Said>> = BTreeMap::new();
         for message in self.webhook.taken() {
@@ -158,7 +157,7 @@ impl Watch<'_> {
         told
     }
 
-    /// Waits until no alert fires, and each fault was told once when it began and once when it had ended.
+    /// Waits until no alert fires, and each fault was reported once at its start and once at its end.
     pub fn has_ended(&self) -> Result<()> {
         let (_, took) = until("the end of all alerts", PATIENCE, || {
             let alerts = self.alerts("ALERTS{alertstate=\"firing\"}")?;
@@ -169,8 +168,7 @@ impl Watch<'_> {
                     ends == 1 && said.last().is_some_and(|last| last.state == "resolved"),
                     "{id}: {said:?}"
                 );
-                // It is told once more if it gets worse, or if the leader dies right after it has sent something. `alerts.rs` tests that
-                // nothing else is told twice.
+                // A fault is reported again if it gets worse, or if the leader dies right after sending. `alerts.rs` tests that nothing else is reported twice.
                 let severities: BTreeSet<&str> = said.iter().map(|said| said.severity.as_str()).collect();
                 ensure!(
                     said.len() <= severities.len() + 2,

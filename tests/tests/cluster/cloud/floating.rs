@@ -77,7 +77,7 @@ fn floating_ip_moves_despite_the_provider(cloud: &Cloud) -> Result<()> {
     manager.skep(&["ingress", "move", FLOATING_IP, "node3"])?;
     wait_until_assigned(cloud, 3)?;
 
-    // The old holder carries requests and replies until the provider acts.
+    // The old active node carries requests and replies until the provider acts.
     let busy = open(cloud, SessionKind::Echo)?;
     cloud.control("stall/1")?;
     manager.skep(&["ingress", "move", "--detach", FLOATING_IP, "node2"])?;

@@ -137,7 +137,7 @@ fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
     skep(node, "volume forget app").map(drop)
 }
 
-/// Only `--replace-lost` makes a new repository in the place of one that is gone.
+/// Only `--replace-lost` creates a new repository in place of a lost one.
 fn replace_lost(site: &Site, node: &Node, repository: &str) -> Result<()> {
     fs::remove_dir_all(repository)?;
     let set = format!("volume repository {repository} --schedule off");

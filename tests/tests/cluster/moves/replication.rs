@@ -137,8 +137,7 @@ fn cut_off(site: &Site) -> Result<()> {
     label(standby, "--label-rm=skep.volume.failover")
 }
 
-/// The source stands still until its copy has taken over, as a paused virtual machine does. It wakes without a network, so only its
-/// own lease can stop the old task.
+/// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a network, so only its own lease can stop the old task.
 fn woken(site: &Site) -> Result<()> {
     let home = site.home()?;
     label(home, "--label-add=skep.volume.failover=20s")?;

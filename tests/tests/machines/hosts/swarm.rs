@@ -1,4 +1,4 @@
-//! A Docker swarm of three machines with eleven stacks (`old_swarm.sh`), and the checks that it is whole in Docker Swarm or in Skep.
+//! A Docker swarm of three machines with eleven stacks (`old_swarm.sh`), and the checks that it is intact in Docker Swarm or in Skep.
 
 use std::time::Duration;
 

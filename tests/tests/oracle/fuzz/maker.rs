@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::{LEFT_OUT, Request};
 use crate::random::Random;
 
-/// What plain containers do.
+/// The paths that standalone containers use.
 const CONNECTS: &[&str] = &["/networks/{id}/connect", "/networks/{id}/disconnect"];
 /// Deeper than this, the schema's objects are left out.
 const DEPTH: usize = 8;
@@ -77,7 +77,7 @@ impl Maker<'_> {
         })
     }
 
-    /// What stands for `{id}`. Nodes are only asked for, never changed: a drained one is none any more.
+    /// Returns the value for `{id}`. Nodes are only read, never changed, because a drained node would be useless.
     fn reference(&mut self, path: &str) -> String {
         let there = if path.starts_with("/nodes") {
             "node1"

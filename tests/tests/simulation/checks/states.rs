@@ -1,4 +1,4 @@
-//! Checks each state that a manager has, the changes from one state to the next, and the items that nodes are told.
+//! Checks each state that a manager has, the changes from one state to the next, and the assignments that nodes receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl States {
         }
     }
 
-    /// A node is told only of its own tasks, and of their secrets and networks.
+    /// Checks that a node receives only its own tasks, and their secrets and networks.
     pub fn check_items(&self, items: &Items) {
         let Some(swarm) = &items.swarm else { return };
         for id in items.tasks.keys() {

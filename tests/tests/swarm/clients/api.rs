@@ -60,7 +60,7 @@ fn versions(stage: &Stage) -> Result<()> {
     stage.remove(&["versions"])
 }
 
-/// A client of 1.39 cannot mean what came later (moby adjustForAPIVersion).
+/// A 1.39 client cannot have meant fields that were added later (moby adjustForAPIVersion).
 fn newer_members_are_dropped(stage: &Stage) -> Result<()> {
     let node = stage.node(1);
     let spec = json!({
@@ -193,7 +193,7 @@ fn events(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Unix seconds and more, as clients send times.
+/// Returns the Unix time in fractional seconds, as clients send it.
 fn unix_now() -> Result<String> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     Ok(format!("{}.{:09}", now.as_secs(), now.subsec_nanos()))

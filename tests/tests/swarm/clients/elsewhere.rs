@@ -21,7 +21,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ("volumes_and_figures_of_all_nodes_are_shown", everywhere),
 ];
 
-/// Three tasks, one on each node, and a manager that is neither the leader nor the node of `web.1`.
+/// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of `web.1`.
 fn begin(stage: &Stage) -> Result<(Vec<TaskContainer>, &Node)> {
     // A test that failed leaves it behind.
     if stage
@@ -58,7 +58,7 @@ fn end(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// What a shell prints in which `docker` is the node's; an error if it fails.
+/// Runs a shell in which `docker` talks to the node, and returns its output. Fails if the script fails.
 fn shell(node: &Node, script: &str) -> Result<String> {
     let output = Command::new("bash")
         .args([
@@ -201,7 +201,7 @@ fn alike(stage: &Stage) -> Result<()> {
     let row = [task.hostname(), "web.1", stage.node(task.node).name(), "running"];
     let mut rows = listed.lines().map(|line| line.split_whitespace().take(4));
     ensure!(rows.any(|words| words.eq(row)), "{listed}");
-    // A task's id goes on meaning the task.
+    // A task's id keeps referring to that task.
     let id = task.name.rsplit('.').next().context("no id")?;
     let slot = asked.docker_ok(&["inspect", "--format", "{{.Slot}}", id])?;
     ensure!(slot == "1", "{slot}");
@@ -209,7 +209,7 @@ fn alike(stage: &Stage) -> Result<()> {
     end(stage)
 }
 
-/// Both nodes tell who did what where.
+/// Checks that the events on both nodes name the user, the action and the node.
 fn events(stage: &Stage, asked: &Node, task: &TaskContainer) -> Result<()> {
     let there = stage.node(task.node);
     let since = shell(asked, "date +%s")?;
@@ -281,7 +281,7 @@ fn ended(stage: &Stage) -> Result<()> {
     end(stage)
 }
 
-/// Waits until another container than that is `web.1`.
+/// Waits until `web.1` is another container than `id`.
 fn successor(asked: &Node, id: &str) -> Result<String> {
     let (next, _) = until("the next task", PATIENCE, || {
         let format = "{{.Id}} {{.State.Running}}";
@@ -301,7 +301,7 @@ fn plain(stage: &Stage) -> Result<()> {
         let error = other.docker(&["stop", name])?.refused()?;
         ensure!(error.contains("No such container"), "{error}");
     }
-    // One that is called like a task comes first on its node.
+    // A standalone container with a task's name takes precedence on its node.
     stage.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
     node.docker_ok(&["rename", "exporter", "web.1"])?;
     let found = node.docker_ok(&["inspect", "--format", "{{.Id}}", "web.1"])?;

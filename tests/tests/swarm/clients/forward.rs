@@ -10,7 +10,7 @@ use crate::stage::Stage;
 
 pub const TESTS: &[Test<Stage>] = &[("ports_of_a_node_lead_to_any_task", ports)];
 
-/// Its standard input ends only when the client's half does.
+/// A server that responds only after the client has half-closed its connection.
 const CAPITALS: &str = "nc -ll -p 7000 -e tr a-z A-Z";
 
 fn ports(stage: &Stage) -> Result<()> {

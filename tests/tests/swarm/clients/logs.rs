@@ -30,7 +30,7 @@ pub const TESTS: &[Test<Stage>] = &[
 /// `sleep` ignores SIGTERM when it is a container's first process. Without this option, stopping its task takes 10 s.
 const NO_GRACE: &str = "--stop-grace-period=0s";
 
-/// Creates a service of shells; not with the stage's own, which are test servers.
+/// Creates a service that runs a shell script, unlike the fixture's services, which run test servers.
 fn begin(stage: &Stage, name: &str, options: &[&str], script: &str) -> Result<()> {
     let start = ["service", "create", "--quiet", "--detach", "--name", name];
     let image = ["busybox", "sh", "-c", script];
@@ -94,7 +94,7 @@ fn logs_of_all_nodes(stage: &Stage) -> Result<()> {
     stage.remove(&["talker"])
 }
 
-/// More orders for one node than its queue has places, and more connections than a manager lets one address open at a time.
+/// Sends more requests for one node than its queue holds, and opens more connections than a manager allows one address at a time.
 fn many_at_once(stage: &Stage) -> Result<()> {
     let node = stage.node(2);
     let tasks = swarm::containers(&stage.cluster, "talker")?;
@@ -205,7 +205,7 @@ fn logs_are_followed(stage: &Stage) -> Result<()> {
     followers.iter_mut().try_for_each(Follow::end)
 }
 
-/// Has the service's only task say a line.
+/// Makes the service's only task print a line.
 fn say(stage: &Stage, service: &str, line: &str) -> Result<()> {
     let tasks = swarm::containers(&stage.cluster, service)?;
     let [task] = &tasks[..] else { bail!("{tasks:?}") };
@@ -335,7 +335,7 @@ fn logs_of_ended_tasks(stage: &Stage) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
     node.start_agent()?;
     all_are_there()?;
-    // What the managers forget while the node is away, it forgets when it is back.
+    // Tasks that the managers delete while the node is down are removed on the node when it returns.
     node.stop_agent(Signal::SIGKILL)?;
     stage.docker(&["service", "rm", "fails"])?;
     let left = node.engine(&["ps", "--all", "--quiet", "--filter", "name=^/fails"])?;
@@ -346,7 +346,7 @@ fn logs_of_ended_tasks(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Five tasks a slot, the live one included.
+/// A slot keeps five tasks, including the running one.
 fn crash_loop(stage: &Stage) -> Result<()> {
     let options = ["--restart-delay=0s", "--constraint=node.hostname==node2"];
     begin(stage, "loops", &options, "exit 1")?;

@@ -14,7 +14,7 @@ use crate::stage::Stage;
 pub const TESTS: &[Test<Stage>] = &[("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
 
 const PROMETHEUS: &str = "http://127.0.0.1:19091";
-/// Nothing of it happens in this swarm.
+/// The metrics for events that do not happen in this swarm.
 const EMPTY: [&str; 7] = [
     "Requests through the gateway",
     "Answers with an error of the server",
@@ -88,7 +88,7 @@ fn read(stage: &Stage, home: &TaskContainer) -> Result<()> {
     Ok(())
 }
 
-/// promtool knows the conventions.
+/// Checks the metrics against Prometheus' conventions with promtool.
 fn check_texts(node: &Node) -> Result<()> {
     for path in ["/metrics", "/metrics/swarm"] {
         let read = format!(

@@ -68,7 +68,7 @@ fn streams(stage: &Stage) -> Result<()> {
         .output()?;
     ensure!(build.status.success(), "{build:?}");
     ensure!(node.docker_ok(&["run", "--rm", "built", "cat", "/word"])? == "built");
-    // Both attach: one with an input that ends, one to what a container will say.
+    // Both commands attach: one with a finite input, and one to a container's future output.
     ensure!(fed(node, &["run", "--rm", "--interactive", "built", "cat"], b"said\n")? == "said\n");
     node.docker_ok(&[
         "create",

@@ -215,7 +215,7 @@ fn prometheus(stage: &Stage) -> Result<()> {
     let (targets, _) = until("all targets", PATIENCE, || {
         let targets = targets()?;
         let of = |role: &str| targets.iter().filter(|labels| labels["job"] == role).count();
-        // Two ports (the mesh's and none) and two addresses of each task are Prometheus' own multiplication.
+        // Prometheus itself multiplies each task by two ports (the mesh's and none) and two addresses.
         if of("nodes") == 3 && of("services") >= 1 && of("tasks") >= 2 {
             return Ok(Some(targets));
         }

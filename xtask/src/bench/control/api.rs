@@ -7,16 +7,16 @@ use serde_json::Value;
 use skep_tests::Node;
 use skep_tests::http::request_at;
 
-/// Longer than the slowest answer that is right.
+/// The request timeout, which exceeds the slowest legitimate response.
 const DEADLINE: Duration = Duration::from_secs(30);
 const VERSION: &str = "v1.41";
 
-/// The node's socket for users: the agent's, or dockerd's where there is none.
+/// Sends a GET to the node's user-facing socket: the agent's, or dockerd's if there is no agent.
 pub fn get(node: &Node, path: &str) -> Result<Value> {
     call(&node.docker_host(), "GET", path, None)
 }
 
-/// The socket of the node's Engine.
+/// Sends a GET to the socket of the node's Engine.
 pub fn engine(node: &Node, path: &str) -> Result<Value> {
     call(&node.engine_host(), "GET", path, None)
 }
@@ -38,7 +38,7 @@ fn call(host: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Va
     serde_json::from_str(&body).with_context(|| format!("{}: {body}", what()))
 }
 
-/// A filter as the API takes it, percent-encoded.
+/// Returns a percent-encoded `filters` query parameter.
 pub fn filter(key: &str, value: &str) -> String {
     let text = format!(r#"{{"{key}":["{value}"]}}"#);
     let encoded = text.bytes().map(|byte| match byte {

@@ -10,10 +10,10 @@ use skep_tests::{Node, wait};
 use super::api;
 use super::side::{PATIENCE, Side, until};
 
-/// Between two writes.
+/// The interval between two writes.
 const PACE: Duration = Duration::from_millis(200);
 
-/// A write that asks for nothing to run; an error if it is not accepted.
+/// Performs a write that starts no tasks, by creating a service with 0 replicas. Fails if the write is not accepted.
 pub fn write(node: &Node, name: &str) -> Result<()> {
     let spec = json!({
         "Name": name,
@@ -28,7 +28,7 @@ pub fn unique() -> Result<String> {
     Ok(format!("w{}", now.as_nanos()))
 }
 
-/// Removes what the writes made.
+/// Removes all services, including those that the writes created.
 pub fn clean(side: &Side) -> Result<()> {
     let names = side.any()?.docker_ok(&["service", "ls", "--quiet"])?;
     let names: Vec<&str> = names.lines().collect();
@@ -42,7 +42,7 @@ pub fn clean(side: &Side) -> Result<()> {
     .map(drop)
 }
 
-/// Kills the node; when. What it still did while it died is over on return.
+/// Kills the node, and waits until it is completely dead. Returns the time of the kill.
 fn kill(node: &Node) -> Result<Instant> {
     let begin = Instant::now();
     node.kill_now()?;
@@ -50,7 +50,7 @@ fn kill(node: &Node) -> Result<Instant> {
     Ok(begin)
 }
 
-/// The leader is killed; until another manager accepts a write.
+/// Kills the leader, and returns the seconds until another manager accepts a write.
 pub fn leader_to_write(side: &Side) -> Result<f64> {
     side.whole()?;
     let leader = side.leader()?;
@@ -86,7 +86,7 @@ pub fn follower_to_tasks(side: &Side) -> Result<f64> {
     killed_to_running(side, Side::follower)
 }
 
-/// A follower's link is cut for a minute. Until that node is Ready again, once it is back.
+/// Cuts a follower's link for a minute. Returns the seconds from restoring the link until the node is Ready again.
 pub fn cut_to_ready(side: &Side) -> Result<f64> {
     side.whole()?;
     let cut = side.follower()?;
@@ -104,7 +104,7 @@ pub fn cut_to_ready(side: &Side) -> Result<f64> {
     Ok(took.as_secs_f64())
 }
 
-/// A follower's link is cut for a minute. Writes at another manager that are refused in the time after its return.
+/// Cuts a follower's link for a minute. Returns the number of writes that another manager rejects after the link is restored.
 pub fn cut_refusals(side: &Side) -> Result<f64> {
     side.whole()?;
     let cut = side.follower()?;
@@ -118,7 +118,7 @@ pub fn cut_refusals(side: &Side) -> Result<f64> {
     Ok(f64::from(refused))
 }
 
-/// The leader's control plane is restarted on purpose. Writes at another manager that are refused meanwhile.
+/// Restarts the leader's control plane gracefully. Returns the number of writes that another manager rejects meanwhile.
 pub fn leader_restart_refusals(side: &Side) -> Result<f64> {
     side.whole()?;
     let leader = side.leader()?;

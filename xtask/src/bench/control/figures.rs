@@ -1,4 +1,4 @@
-//! Lists the measurements of `bench control`, each with its goal and its number of repetitions.
+//! Lists the metrics of `bench control`, each with its goal and its number of rounds.
 
 use anyhow::Result;
 
@@ -10,18 +10,18 @@ type Measured = fn(&Side) -> Result<f64>;
 #[derive(Clone, Copy)]
 pub enum Measure {
     Both(Measured),
-    /// On Skep's nodes alone.
+    /// A measurement that runs only on Skep's nodes.
     Floor(Measured),
 }
 
-/// What Skep's figure is held against.
+/// The goal that Skep's result must meet.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Goal {
-    /// At most so many times Swarm's in the same round.
+    /// The max ratio to Swarm's result in the same round.
     Ratio(f64),
-    /// At most so much, in the figure's unit.
+    /// The max value, in the metric's unit.
     AtMost(f64),
-    /// Told only.
+    /// The result is only reported.
     None,
 }
 
@@ -29,9 +29,9 @@ pub struct Figure {
     pub name: &'static str,
     pub measure: Measure,
     pub goal: Goal,
-    /// At most so many rounds: some take minutes.
+    /// The max number of rounds. Some measurements take minutes.
     pub rounds: usize,
-    /// The measurement waits for a node's timeout or builds more swarms, so no size makes it short.
+    /// Whether the measurement is slow at any size, because it waits for a node's timeout or builds additional swarms.
     pub is_slow: bool,
 }
 

@@ -12,18 +12,18 @@ use super::{api, faults};
 use crate::bench::statistics::summarize;
 use crate::bench::stress::Stress;
 
-/// Per two cores.
+/// The number of CPU stress workers, chosen for two cores.
 const BUSY: &str = "32";
 const WRITERS: &str = "3";
-/// Between two commands.
+/// The interval between two commands.
 const PACE: Duration = Duration::from_millis(500);
-/// Every so many writes a service is updated by the docker CLI, too.
+/// After this many writes, a service is also updated through the docker CLI.
 const UPDATES: usize = 5;
 const UPDATED: &str = "updated";
-/// Longer than the load, whose end is its guard's.
+/// The timeout of the stress process. It exceeds the duration of the load, which ends when its guard is dropped.
 const UNTIL_ENDED_S: u64 = 1800;
 
-/// Takes a finding, of a new run where the last one's was taken already.
+/// Takes one result of the last overload run. Starts a new run if that result was already taken.
 fn tell(side: &Side, take: fn(&mut Findings) -> &mut Option<f64>) -> Result<f64> {
     if let Some(found) = take(&mut side.findings.borrow_mut()).take() {
         return Ok(found);
@@ -98,7 +98,7 @@ fn run(side: &Side) -> Result<Findings> {
     })
 }
 
-/// Commands at each manager in turn: how long each write took that succeeded, and how many commands did not.
+/// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of failed commands.
 fn give_commands(side: &Side, period: Duration) -> Result<(Vec<f64>, u32)> {
     let begin = Instant::now();
     let (mut times, mut failures) = (Vec::new(), 0);
@@ -140,12 +140,12 @@ fn update(node: &Node, number: usize) -> Result<()> {
     node.docker_ok(&arguments).map(drop)
 }
 
-/// How often another manager was found to lead. Times without a leader are no change of their own.
+/// Counts the leader changes. A period without a leader does not count as a change.
 fn watch_leader(cluster: &Cluster, is_over: &AtomicBool) -> u32 {
     let (mut last, mut changes) = (None, 0);
     while !is_over.load(Ordering::Relaxed) {
         for node in &cluster.nodes {
-            // A manager that does not answer is found by the commands.
+            // An unresponsive manager is ignored here, because the failed commands reveal it.
             let Ok(now) = leader(node) else { continue };
             if last.as_ref().is_some_and(|last| *last != now) {
                 changes += 1;

@@ -9,7 +9,7 @@ use crate::bench::goal::spread;
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, summarize};
 
-/// One figure in one round.
+/// The results of one metric in one round.
 pub struct Row {
     pub figure: &'static str,
     pub swarm: Option<f64>,

@@ -12,12 +12,12 @@ use super::api;
 use super::size::Size;
 use crate::bench::usage;
 
-/// The longest anything may take before it counts as stuck.
+/// How long any operation may take before it counts as stuck.
 pub const PATIENCE: Duration = Duration::from_secs(180);
-/// Between two looks: short beside every figure, and long enough that looking takes little of the machine.
+/// The poll interval is short compared with all measured times, but long enough that polling adds little load.
 const LOOK: Duration = Duration::from_millis(25);
 
-/// The figures of the last overload that have not been reported yet.
+/// The results of the last overload run that have not been reported yet.
 #[derive(Default)]
 pub struct Findings {
     pub changes: Option<f64>,
@@ -27,16 +27,16 @@ pub struct Findings {
 
 pub struct Side {
     pub cluster: Cluster,
-    /// The agent; dockerd's own Swarm mode has none.
+    /// The agent binary, or `None` for Docker's Swarm mode.
     binary: Option<PathBuf>,
-    /// PSS of the process that is the control plane, before there was a swarm and after, in KiB.
+    /// The PSS of the control plane's process in KiB, before and after the swarm was formed.
     pub memory: [f64; 2],
     pub size: Size,
     pub findings: RefCell<Findings>,
 }
 
 impl Side {
-    /// dockerd's own Swarm mode.
+    /// Starts a swarm that uses Docker's Swarm mode.
     pub fn swarm(size: Size) -> Result<Self> {
         Self::form("peer", None, size)
     }
@@ -45,12 +45,12 @@ impl Side {
         Self::form("bench", Some(binary), size)
     }
 
-    /// Another swarm of the same kind, for what would take long to remove: all of it ends with the swarm, at once.
+    /// Starts a temporary swarm of the same kind, for services that would take long to remove. They all end at once with the swarm.
     pub fn another(&self) -> Result<Self> {
         Self::form("crowd", self.binary.clone(), self.size)
     }
 
-    /// A node of the same kind that is in no swarm.
+    /// Starts a single node of the same kind that is not in a swarm.
     pub fn alone(&self) -> Result<Cluster> {
         build("alone", 1, self.binary.as_ref())
     }
@@ -70,12 +70,12 @@ impl Side {
         })
     }
 
-    /// The first node that lives.
+    /// Returns the first live node.
     pub fn any(&self) -> Result<&Node> {
         self.cluster.living().next().context("no node lives")
     }
 
-    /// Waits for the end of an election, if there is one.
+    /// Returns the leader, waiting for any election to finish.
     pub fn leader(&self) -> Result<&Node> {
         let (leader, _) = skep_tests::until("a leader", PATIENCE, || self.current_leader().map(Some))?;
         Ok(leader)
@@ -97,8 +97,7 @@ impl Side {
         living.find(|node| node.number() != leader).context("no follower")
     }
 
-    /// Creates a service in the background, without a pause between a task's end and the next. Docker's own swarm may have
-    /// lost its leader once more after a fault.
+    /// Creates a detached service without a restart delay. Retries on errors, because Docker's Swarm mode may lose its leader a second time after a fault.
     pub fn create(&self, name: &str, replicas: usize) -> Result<()> {
         let replicas = replicas.to_string();
         let arguments = [
@@ -120,7 +119,7 @@ impl Side {
         .map(drop)
     }
 
-    /// Ids of the service's containers that run on living nodes, as their Engines say.
+    /// Returns the node number and id of each running container of the service, according to the Engines of the live nodes.
     pub fn running(&self, service: &str) -> Result<Vec<(usize, String)>> {
         let label = api::filter("label", &format!("com.docker.swarm.service.name={service}"));
         let mut found = Vec::new();
@@ -135,7 +134,7 @@ impl Side {
         Ok(found)
     }
 
-    /// Tasks of the service that the managers know to run.
+    /// Counts the service's tasks that the managers consider running.
     pub fn known_to_run(&self, service: &str) -> Result<usize> {
         let filter = api::filter("service", service);
         let tasks = api::get(self.any()?, &format!("/tasks?{filter}"))?;
@@ -145,14 +144,14 @@ impl Side {
         Ok(tasks.as_array().into_iter().flatten().filter(runs).count())
     }
 
-    /// Waits until exactly so many containers run and the managers know it; since `begin`.
+    /// Waits until exactly `replicas` containers run and the managers know it. Returns the time since `begin`.
     pub fn settled(&self, service: &str, replicas: usize, begin: Instant) -> Result<Duration> {
         until(&format!("{service} at {replicas}"), begin, || {
             Ok(self.known_to_run(service)? == replicas && self.running(service)?.len() == replicas)
         })
     }
 
-    /// Removes the service and waits for the end of its last container; since the request.
+    /// Removes the service, and waits until its last container has stopped. Returns the time since the request.
     pub fn remove(&self, service: &str) -> Result<Duration> {
         let begin = Instant::now();
         self.any()?.docker_ok(&["service", "rm", service])?;
@@ -161,7 +160,7 @@ impl Side {
         })
     }
 
-    /// All nodes alive and Ready, and a leader.
+    /// Revives dead nodes, and waits until all nodes are Ready and there is a leader.
     pub fn whole(&self) -> Result<()> {
         for node in &self.cluster.nodes {
             if !node.is_alive() {
@@ -181,12 +180,12 @@ fn build(label: &str, nodes: usize, binary: Option<&PathBuf>) -> Result<Cluster>
     builder.build()
 }
 
-/// Waits until `done`; an error of it means not yet. Since `begin`.
+/// Polls until `done` returns true, and returns the time since `begin`. An error from `done` means "not yet".
 pub fn until(what: &str, begin: Instant, done: impl FnMut() -> Result<bool>) -> Result<Duration> {
     until_within(what, begin, PATIENCE, done)
 }
 
-/// As [`until`], for what takes longer than most.
+/// Like [`until`], but with a custom timeout.
 pub fn until_within(
     what: &str,
     begin: Instant,
@@ -208,7 +207,7 @@ pub fn until_within(
     }
 }
 
-/// PSS of the control plane's process in KiB: the agent's, or dockerd's where there is none.
+/// Returns the PSS of the control plane's process in KiB. That process is the agent, or dockerd if there is no agent.
 fn memory(node: &Node) -> Result<f64> {
     usage::memory_kib(node.agent().or_else(|_| node.dockerd())?, "Pss")
 }

@@ -4,23 +4,23 @@ use std::time::Duration;
 
 #[derive(Clone, Copy)]
 pub struct Size {
-    /// The tasks of most services.
+    /// The number of tasks in most services.
     pub replicas: usize,
-    /// The tasks of a service after scaling up.
+    /// The number of tasks after scaling up.
     pub scaled: usize,
-    /// The tasks of a large service.
+    /// The number of tasks in a large service.
     pub many: usize,
-    /// More tasks than the machine can start in a reasonable time.
+    /// The number of tasks in the largest service. This is more than the machine can start in a reasonable time.
     pub crowd: usize,
-    /// Docker Swarm starts this many tasks of `crowd` before everything slows down.
+    /// The number of tasks of the largest service that are waited for. Docker Swarm starts this many before everything slows down.
     pub first: usize,
-    /// The services in a list.
+    /// The number of services in the list benchmark.
     pub listed: usize,
-    /// The requests for that list.
+    /// The number of requests in the list benchmark.
     pub requests: usize,
-    /// The commands that wait for a service that never converges.
+    /// The number of commands that wait for a service that never converges.
     pub waiting: usize,
-    /// The tasks that start during the overload.
+    /// The number of tasks that start during the overload.
     pub starting: usize,
     /// Whether stress-ng runs during the overload.
     pub stress: bool,
@@ -32,9 +32,9 @@ pub struct Size {
     pub watched: Duration,
     /// The time for which a link is cut.
     pub cut: Duration,
-    /// The duration of the writes after the link is back.
+    /// How long writes are sent after the link is restored.
     pub after_cut: Duration,
-    /// The duration of the writes from the start of the leader's restart.
+    /// How long writes are sent, counted from the start of the leader's restart.
     pub during_restart: Duration,
 }
 

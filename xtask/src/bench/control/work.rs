@@ -12,14 +12,14 @@ use crate::bench::usage;
 
 /// The timeout for the first tasks of the largest service.
 const CROWD_STARTS: Duration = Duration::from_secs(600);
-/// Between two looks at so many tasks: the answers are long.
+/// The poll interval for the largest service. It is long because the responses are large.
 const SELDOM: Duration = Duration::from_millis(500);
 
 fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-/// Six containers by `docker run`, two on each node at once.
+/// Measures the baseline: starting six containers concurrently with `docker run`, two on each node.
 pub fn floor(side: &Side) -> Result<f64> {
     let begin = Instant::now();
     let ids = std::thread::scope(|scope| {
@@ -41,7 +41,7 @@ pub fn floor(side: &Side) -> Result<f64> {
     Ok(seconds(took))
 }
 
-/// From `swarm init` to the end of the first container on an overlay network.
+/// Measures the time from `swarm init` until the first container on an overlay network has exited.
 pub fn first_container(side: &Side) -> Result<f64> {
     let cluster = side.alone()?;
     let node = cluster.node(1);
@@ -60,7 +60,7 @@ pub fn first_container(side: &Side) -> Result<f64> {
     Ok(seconds(begin.elapsed()))
 }
 
-/// `service create` of six to six running.
+/// Measures the time from `service create` until all six replicas run.
 pub fn create(side: &Side) -> Result<f64> {
     let begin = Instant::now();
     side.create("web", side.size.replicas)?;
@@ -94,7 +94,7 @@ pub fn scale_down(side: &Side) -> Result<f64> {
     scale(side, side.size.scaled, side.size.replicas)
 }
 
-/// One after the other, without traffic, until six new ones run.
+/// Measures a rolling update of one task at a time, without traffic, until six new tasks run.
 pub fn update(side: &Side) -> Result<f64> {
     side.create("web", side.size.replicas)?;
     side.settled("web", side.size.replicas, Instant::now())?;
@@ -118,7 +118,7 @@ pub fn update(side: &Side) -> Result<f64> {
     Ok(seconds(took))
 }
 
-/// A container is killed; until six run again.
+/// Kills a container, and measures the time until six containers run again.
 pub fn replace(side: &Side) -> Result<f64> {
     side.create("web", side.size.replicas)?;
     side.settled("web", side.size.replicas, Instant::now())?;
@@ -133,7 +133,7 @@ pub fn replace(side: &Side) -> Result<f64> {
     Ok(seconds(took))
 }
 
-/// 120 tasks, 40 on each node.
+/// Measures the creation of 120 tasks, 40 on each node.
 pub fn create_many(side: &Side) -> Result<f64> {
     let begin = Instant::now();
     side.create("many", side.size.many)?;
@@ -142,7 +142,7 @@ pub fn create_many(side: &Side) -> Result<f64> {
     Ok(seconds(took))
 }
 
-/// More tasks than the machine can start in a reasonable time: how long the first of them wait in the crowd.
+/// Creates more tasks than the machine can start in a reasonable time, and measures how long the first of them take to start.
 pub fn create_thousand(side: &Side) -> Result<f64> {
     let side = side.another()?;
     let begin = Instant::now();
@@ -223,12 +223,12 @@ pub fn waiting(side: &Side) -> Result<f64> {
     Ok(used / side.size.watched.as_secs_f64())
 }
 
-/// The seconds that the control plane's process has run.
+/// Returns the CPU time of the control plane's process, in seconds.
 fn cpu_seconds(node: &Node) -> Result<f64> {
     usage::cpu_s(node.agent().or_else(|_| node.dockerd())?)
 }
 
-/// What a swarm adds to the process, and the whole of the agent, which is a process of its own.
+/// Returns the control plane's memory in MiB. For Docker, this is what Swarm mode adds to dockerd. For Skep, it is the whole agent process.
 pub fn memory(side: &Side) -> Result<f64> {
     let [before, after] = side.memory;
     let is_skep = side.cluster.node(1).agent().is_ok();

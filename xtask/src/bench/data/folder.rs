@@ -1,4 +1,4 @@
-//! The data of `cargo xtask bench data`. The folder is like a database: files of up to 1 GB with random contents.
+//! The test data of `cargo xtask bench data`. It resembles a database: files of up to 1 GB with random contents.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -14,14 +14,14 @@ pub const FILE_MB: u64 = 1000;
 pub const MB: u64 = 1_000_000;
 pub const PAGE: u64 = 8192;
 
-/// Runs a script on the node, with more time than [`Node::exec`] gives.
+/// Runs a script on the node, with a longer timeout than [`Node::exec`].
 pub fn sh(node: &Node, script: &str) -> Result<command::Output> {
     let output = command::run(node.space()?.command("sh").args(["-ec", script]), PATIENCE)?;
     output.ok()?;
     Ok(output)
 }
 
-/// Mounts a new file system at /srv on both nodes, and fills the folder on the first.
+/// Mounts a new file system at /srv on both nodes, and writes the test data on the first.
 pub fn prepare(cluster: &Cluster, system: &str, megabytes: u64) -> Result<()> {
     let (image, size) = ("/var/lib/docker/bench.image", megabytes * 5 / 4 + 1000);
     for node in &cluster.nodes {
@@ -45,7 +45,7 @@ fn files(megabytes: u64) -> impl Iterator<Item = (u64, u64)> {
         .map(move |number| (number, (megabytes - number * FILE_MB).min(FILE_MB) * MB))
 }
 
-/// Overwrites each page with a chance of 1 %.
+/// Overwrites each page with a probability of 1 %.
 pub fn change_pages(node: &Node, megabytes: u64) -> Result<()> {
     let (chance, init) = (RandomState::new(), node.space()?.init().pid);
     for (number, bytes) in files(megabytes) {

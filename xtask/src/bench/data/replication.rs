@@ -1,5 +1,4 @@
-//! The part of `cargo xtask bench data` that measures a copy on another node: its cost while the data is idle, the bytes for 1 % of
-//! changed pages, and, while the task writes, the freeze and how old the copy gets.
+//! The replication part of `cargo xtask bench data`. It measures the CPU cost while the data is idle and the bytes sent for 1 % of changed pages. While the task writes, it also measures the freeze time and the replication lag.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,19 +11,19 @@ use super::folder::{FILE_MB, MB, PAGE, PATIENCE, change_pages, sh};
 use crate::bench::usage;
 
 const PAUSE: Duration = Duration::from_millis(250);
-/// The rounds that are watched while the task writes.
+/// The number of replication rounds to observe while the task writes.
 const ROUNDS: usize = 3;
 
 /// Times are in seconds.
 #[derive(Serialize)]
 pub struct Figures {
     pub first_copy: f64,
-    /// The share of a core that the source's agent takes while the data is idle, and that it takes without any copy.
+    /// CPU use of the source's agent while the data is idle, as a fraction of a core. `without_copy` is the same without replication.
     pub idle: f64,
     pub without_copy: f64,
     pub sent_bytes: u64,
     pub max_freeze: f64,
-    /// The highest age of the copy. That much would be lost if the source died at the worst moment.
+    /// The maximum replication lag. This much would be lost if the source died at the worst moment.
     pub highest_age: f64,
 }
 
@@ -32,7 +31,7 @@ fn now_s() -> Result<f64> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64())
 }
 
-/// Waits for a recovery point after `since`. Returns that recovery point and its freeze.
+/// Waits for a recovery point after `since`. Returns its Unix time and its freeze duration, in seconds.
 fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
     let found = wait::every(PAUSE, "a recovery point of the copy", PATIENCE, || {
         let all: Value = serde_json::from_str(&manager.skep(&["volume", "replication", "-o", "json"])?)?;
@@ -43,7 +42,7 @@ fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
     Ok(found?.0)
 }
 
-/// The share of a core that the node's agent and its children take in this time.
+/// Measures the CPU use of the node's agent and its children over `time`, as a fraction of a core.
 fn load(node: &Node, time: Duration) -> Result<f64> {
     let before = usage::cpu_with_children_s(node.agent()?)?;
     std::thread::sleep(time);
@@ -58,7 +57,7 @@ fn sent_bytes(source: &Node) -> Result<u64> {
     found.with_context(|| format!("no connection to the standby node: {text}"))
 }
 
-/// The service `db` runs on `source`, with a folder of `megabytes`.
+/// Expects the service `db` to run on `source`, with `megabytes` of data.
 pub fn measure(
     manager: &Node,
     source: &Node,
@@ -86,7 +85,7 @@ pub fn measure(
     // A new connection counts from zero.
     let sent_bytes = after.checked_sub(before).unwrap_or(after);
 
-    // About 150 pages a second, all over the files.
+    // Writes about 150 pages a second, spread over all files.
     let (files, pages) = (megabytes.div_ceil(FILE_MB), megabytes.min(FILE_MB) * MB / PAGE);
     let writer = format!(
         "while usleep 5000; do dd status=none conv=notrunc if=/dev/urandom of=/db/$((RANDOM % {files})) bs={PAGE} count=1 \

@@ -8,24 +8,23 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 pub const TASK_PORT: u16 = 8000;
-/// Connections to a host's tasks that are kept while there is nothing to ask. The gateway decides by time.
+/// The maximum number of idle connections to a host's tasks. The gateway uses a timeout instead.
 const KEPT: usize = 64;
 const MANY: &str = "1000000000";
 
 pub struct Setting<'a> {
-    /// The last one is measured.
+    /// The benchmark sends its requests to the last host.
     pub hosts: &'a [String],
     pub tasks: [Ipv4Addr; 2],
     pub threads: usize,
-    /// The certificate, the key, and both together: `certificate.pem`, `key.pem`, `both.pem`.
+    /// Contains `certificate.pem`, `key.pem`, and their concatenation `both.pem`.
     pub folder: &'a Path,
     pub http: u16,
     pub https: u16,
 }
 
 impl Setting<'_> {
-    /// Numbers of the hosts, with how many connections to tasks are kept. nginx sets memory aside for them, which nobody would let it do
-    /// for 5,000 quiet hosts.
+    /// Yields each host's index, name and limit of idle connections. nginx preallocates memory for these connections, so a high limit for 5,000 idle hosts would be unrealistic.
     fn sites(&self) -> impl Iterator<Item = (usize, &String, usize)> {
         let last = self.hosts.len() - 1;
         let hosts = self.hosts.iter().enumerate();
@@ -33,8 +32,7 @@ impl Setting<'_> {
     }
 }
 
-/// What a node's agent would tell the gateway of so many services. `client` sends it more than a single address may: it is a proxy in
-/// front.
+/// Returns the configuration that a node's agent would send to the gateway. `client` is trusted as a front proxy, because it exceeds the limits for a single address.
 pub fn feed(setting: &Setting<'_>, pem: &str, client: Ipv4Addr) -> Value {
     let services = setting.sites().map(|(number, host, _)| {
         let rule = format!("Host(`{host}`)");
@@ -62,7 +60,7 @@ pub fn feed(setting: &Setting<'_>, pem: &str, client: Ipv4Addr) -> Value {
     })
 }
 
-/// With the map from hosts to backends that it reads.
+/// Returns HAProxy's configuration and its map from hosts to backends.
 pub fn haproxy(setting: &Setting<'_>) -> (String, String) {
     let Setting {
         threads, http, https, ..
@@ -139,7 +137,7 @@ pub fn nginx(setting: &Setting<'_>) -> String {
     text + "}\n"
 }
 
-/// A task: another nginx, with an answer of 100 bytes, and one of `large` that lies in the folder.
+/// Returns the nginx configuration of a backend task. It serves a 100-byte response at `/`, and the file `large` at `/large`.
 pub fn task(name: &str, folder: &Path) -> String {
     format!(
         "{}
@@ -185,7 +183,7 @@ pub fn caddy(setting: &Setting<'_>) -> Value {
             "X-Forwarded-Port": ["{http.request.port}"],
             "X-Forwarded-Server": ["{system.hostname}"],
         }});
-        // The other forwarding headers are its own work.
+        // Caddy sets the other forwarding headers by default.
         let proxy = json!({
             "handler": "reverse_proxy",
             "upstreams": tasks,

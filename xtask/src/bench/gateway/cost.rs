@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
-/// A process and all that it started, by their numbers outside.
+/// Returns the host PIDs of a process and all its descendants.
 fn family(first: i32) -> Result<Vec<i32>> {
     let mut all = vec![first];
     let mut at = 0;
@@ -27,7 +27,7 @@ fn family(first: i32) -> Result<Vec<i32>> {
     Ok(all)
 }
 
-/// What they have used so far. The kernel counts it in nanoseconds, with threads that have ended.
+/// Returns the total CPU time of a process tree. The kernel counts it in nanoseconds, and includes threads that have exited.
 pub fn cpu_time(first: i32) -> Result<Duration> {
     let times = family(first)?.into_iter().map(|process| {
         let clock = clock_getcpuclockid(Pid::from_raw(process))?;
@@ -37,7 +37,7 @@ pub fn cpu_time(first: i32) -> Result<Duration> {
     Ok(times.context("CPU time of a proxy")?.into_iter().sum())
 }
 
-/// What is in memory because of them, in MiB. What they share with each other (the program, mostly) counts once, no matter who else has it.
+/// Returns the resident memory of a process tree in MiB. Shared pages (mostly the executable) count once, even if other processes map them too.
 pub fn memory(first: i32) -> Result<f64> {
     let (mut own, mut shared) = (0.0, 0.0_f64);
     for process in family(first)? {
@@ -49,7 +49,7 @@ pub fn memory(first: i32) -> Result<f64> {
     Ok((own + shared) / 1024.0)
 }
 
-/// KiB of all lines that begin so.
+/// Sums the KiB values of all lines with the given prefix.
 fn sum(text: &str, start: &str) -> f64 {
     let lines = text.lines().filter(|line| line.starts_with(start));
     let sizes = lines.filter_map(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok());

@@ -7,14 +7,14 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-/// Tells `feed` to all processes that ask at this socket, as long as this program runs.
+/// Sends `feed` to every process that connects to `socket`, until this program exits.
 pub fn serve(socket: &Path, feed: &Value) -> Result<()> {
     let listener = UnixListener::bind(socket).with_context(|| format!("listen on {}", socket.display()))?;
     let body = serde_json::to_vec(feed)?;
     let length = u32::try_from(body.len())?;
     let message = [&length.to_be_bytes()[..], &body].concat();
     std::thread::spawn(move || {
-        // They stay open: the gateway would ask again and again.
+        // Keep the connections open, or the gateway would keep reconnecting.
         let mut told = Vec::new();
         for stream in listener.incoming() {
             match stream
@@ -22,7 +22,7 @@ pub fn serve(socket: &Path, feed: &Value) -> Result<()> {
                 .and_then(|stream| tell(stream, &message))
             {
                 Ok(stream) => told.push(stream),
-                Err(error) => eprintln!("telling the gateway its routes: {error:#}"),
+                Err(error) => eprintln!("sending routes to the gateway: {error:#}"),
             }
         }
     });
@@ -33,7 +33,8 @@ fn tell(mut stream: UnixStream, message: &[u8]) -> Result<UnixStream> {
     stream.write_all(message)?;
     let mut answer = String::new();
     BufReader::new(&stream).read_line(&mut answer)?;
-    let answer: Value = serde_json::from_str(&answer).with_context(|| format!("it said {answer:?}"))?;
+    let answer: Value =
+        serde_json::from_str(&answer).with_context(|| format!("invalid response {answer:?}"))?;
     if let Some(problems) = answer.get("problems") {
         eprintln!("the gateway cannot use all of its routes: {problems}");
     }

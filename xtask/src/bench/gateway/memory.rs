@@ -10,19 +10,18 @@ use skep_tests::until;
 use super::place::Places;
 use super::report::{CONNECTIONS, IDLE, ROUTES, Row};
 
-/// Idle connections, if a process may open enough files.
+/// The number of idle connections, if the open file limit allows it.
 const MOST: u64 = 9000;
 /// The client opens this many connections at a time.
 const PER_BATCH: u64 = 50;
-/// The gateway plans its room for clients by the limit of open files. It closes idle connections early once half of that room is taken,
-/// and open requests take room too.
+/// The gateway derives its client capacity from the open file limit. It closes idle connections early once half of that capacity is used, and requests in flight count too.
 const FILES_PER_CONNECTION: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Clients that have had an answer and ask no more; they end when this is dropped.
+/// Clients that stay connected after one response. They are killed on drop.
 struct Idle(Child);
 
-/// How many idle connections this machine allows, and a sentence for the report that says so.
+/// Returns how many idle connections this machine allows, and a note about it for the report.
 pub fn connections(smoke: bool) -> Result<(u64, String)> {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
     let wanted = if smoke { PER_BATCH } else { MOST };
@@ -50,7 +49,7 @@ pub fn measure(places: &Places, count: u64) -> Result<Vec<Row>> {
         until(&format!("{count} connections with {side}"), PATIENCE, || {
             Ok((few.connections(at)? as u64 == count).then_some(()))
         })?;
-        // The last ones get their answers.
+        // Wait for the last clients to receive their responses.
         std::thread::sleep(Duration::from_secs(1));
         Ok(Row::new(CONNECTIONS, side, few.memory(at)?))
     })?);
@@ -59,7 +58,7 @@ pub fn measure(places: &Places, count: u64) -> Result<Vec<Row>> {
 
 impl Idle {
     fn start(places: &Places, url: &str, count: u64) -> Result<Self> {
-        // The second request of each comes after 1,000 seconds. Not all connect at once, or some would wait for a second attempt.
+        // Each client sends its second request after 1,000 seconds. Clients connect in batches, or some would have to retry.
         let client = [
             "h2load",
             "--h1",
@@ -82,7 +81,7 @@ impl Idle {
 impl Drop for Idle {
     fn drop(&mut self) {
         if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
-            eprintln!("end of idle clients: {error}");
+            eprintln!("stopping idle clients: {error}");
         }
     }
 }

@@ -19,32 +19,32 @@ use super::work::{Sample, Work, answers, durations};
 use super::{cost, feed};
 use crate::bench::statistics::{Summary, summarize};
 
-/// The one that is judged, and its peers.
+/// The gateway, followed by the proxies it is compared with.
 pub const SIDES: [&str; 5] = ["gateway", "HAProxy", "nginx", "Caddy", "Traefik"];
 
 const ROUTES: [usize; 2] = [10, 5000];
 const SMOKE_ROUTES: [usize; 2] = [1, 2];
-/// What the gateway takes in its container; its peers follow.
+/// The gateway's ports in its container. The other proxies use the ports that follow.
 const HTTP: u16 = 8080;
 const HTTPS: u16 = 8443;
-/// Where it looks for its program and for the agent: `agent/src/gateway/io/files.rs`.
+/// Where the gateway expects its executable and the agent's socket. See `agent/src/gateway/io/files.rs`.
 const PROGRAM: &str = "/program";
 const SHARED: &str = "/run/skep-gateway";
 const TASKS: [usize; 2] = [3, 4];
 const LARGE: usize = 1_000_000;
-/// Starts a program that may open as many files as the machine allows.
+/// A command prefix that raises the open file limit to the hard limit.
 const RAISED: [&str; 4] = ["sh", "-c", "ulimit -n $(ulimit -Hn) && exec \"$@\"", "sh"];
-/// A machine's settings for OpenSSL may ask for key exchanges that take ten times as long as those of browsers.
+/// The host's OpenSSL configuration may select key exchanges that take ten times as long as those of browsers.
 const ENVIRONMENT: [(&str, &str); 1] = [("OPENSSL_CONF", "/dev/null")];
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Clients at half load, each with a connection of its own.
+/// The number of clients at half load. Each has its own connection.
 const CLIENTS: f64 = 32.0;
 
 /// The proxies that run beside the gateway.
 pub enum Peers {
     None,
     WithoutTraefik,
-    /// With the path of Traefik's program.
+    /// Holds the path of the Traefik executable.
     All(PathBuf),
 }
 
@@ -58,7 +58,7 @@ impl Peers {
     }
 }
 
-/// The proxies in a network namespace.
+/// One instance of each proxy, all in the same network namespace.
 pub struct Place {
     pub space: Space,
     host: String,
@@ -66,14 +66,14 @@ pub struct Place {
 }
 
 pub struct Places {
-    /// The first of [`SIDES`], which run.
+    /// The running proxies, a prefix of [`SIDES`].
     pub sides: &'static [&'static str],
     smoke: bool,
     run: Arc<Run>,
     client: Space,
-    /// With the few routes, and with the many.
+    /// The group with few routes, and the group with many.
     pub places: [Place; 2],
-    #[expect(dead_code, reason = "the switch and the tasks end with them")]
+    #[expect(dead_code, reason = "dropping them stops the switch and the tasks")]
     others: Vec<Space>,
 }
 
@@ -81,7 +81,7 @@ impl Places {
     pub fn start(skep: &Path, peers: &Peers, smoke: bool) -> Result<Self> {
         let testbox = testbox::build()?;
         let run = Run::begin("proxies")?;
-        // Whatever fails from here on, the next run removes what is left.
+        // If anything fails from here on, the next run cleans up.
         for path in [PROGRAM, SHARED] {
             run.mount_point(Path::new(path))?;
         }
@@ -130,13 +130,13 @@ impl Places {
         Ok(all)
     }
 
-    /// Until each of them answers.
+    /// Waits until every proxy responds.
     fn wait(&self) -> Result<()> {
         for place in &self.places {
             for (at, side) in self.sides.iter().enumerate() {
                 for is_tls in [false, true] {
                     let url = place.url(at, is_tls, "");
-                    until(&format!("an answer of {side} to {url}"), PATIENCE, || {
+                    until(&format!("a response from {side} at {url}"), PATIENCE, || {
                         let said = self.ask(&["h2load", "--h1", "-c", "1", "-n", "1", &url])?;
                         Ok(answers(&said).ok())
                     })?;
@@ -146,7 +146,7 @@ impl Places {
         Ok(())
     }
 
-    /// A program of the client. It is no child of `nsenter`, but takes its place.
+    /// Builds a command that runs in the client's namespaces. `nsenter` execs it without forking.
     pub fn client(&self, words: &[impl AsRef<str>]) -> Command {
         let mut command = Command::new("nsenter");
         let mounts = format!("--mount=/proc/{}/ns/mnt", self.client.init().pid);
@@ -176,7 +176,7 @@ impl Places {
         })
     }
 
-    /// Has the proxy `at` work for so many seconds.
+    /// Runs a workload against one proxy for `seconds`.
     pub fn run(&self, work: &Work, at: usize, seconds: u64) -> Result<Sample> {
         let place = &self.places[usize::from(work.many_routes)];
         let mut client = work.client(seconds, self.smoke);
@@ -193,13 +193,13 @@ impl Places {
         })
     }
 
-    /// Microseconds that requests take when so many come each second.
+    /// Measures the request latency in microseconds at `rate` requests per second.
     pub fn latency(&self, at: usize, rate: f64, seconds: u64) -> Result<Summary> {
         let log = self.run.directory.join(format!("requests{at}.log"));
-        // h2load adds to it.
+        // h2load appends to the log.
         fs::write(&log, "")?;
         let count = (rate * seconds as f64).max(CLIENTS).round();
-        // They begin one after the other, not all in the same moment again and again.
+        // Stagger the clients, so that their requests do not arrive in bursts.
         let client = [
             "h2load".to_string(),
             "--h1".to_string(),
@@ -279,12 +279,12 @@ impl Place {
         cost::cpu_time(self.proxies[at].pid)
     }
 
-    /// In MiB.
+    /// Returns the proxy's resident memory in MiB.
     pub fn memory(&self, at: usize) -> Result<f64> {
         cost::memory(self.proxies[at].pid)
     }
 
-    /// Connections that the proxy has with clients.
+    /// Counts the proxy's established client connections.
     pub fn connections(&self, at: usize) -> Result<usize> {
         let mut ss = self.space.command("ss");
         ss.args(["--no-header", "--tcp", "--numeric", "state", "established"]);
@@ -293,12 +293,12 @@ impl Place {
     }
 }
 
-/// Name of a site behind the proxies of a place. Number 0 is the one that is measured.
+/// Returns the host name of a site behind a group of proxies. The benchmark measures site 0.
 fn host(place: usize, site: usize) -> String {
     format!("site{site}.place{place}.example.com")
 }
 
-/// What lies in the folder of a place before its proxies start, and what is mounted there.
+/// Populates a group's directory before its proxies start. Returns the arguments for the bind mounts.
 fn prepare(folder: &Path, skep: &Path) -> Result<Vec<String>> {
     let (program, shared) = (folder.join("program"), folder.join("shared"));
     for new in [&program, &shared] {
@@ -313,7 +313,7 @@ fn prepare(folder: &Path, skep: &Path) -> Result<Vec<String>> {
     Ok([bind(program, PROGRAM), bind(shared, SHARED)].concat())
 }
 
-/// ECDSA with P-256, for all hosts. Nobody checks who signed it.
+/// Generates a self-signed ECDSA P-256 certificate for all hosts. The clients do not verify it.
 fn certificate(folder: &Path) -> Result<()> {
     let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| folder.join(name));
     let mut openssl = Command::new("openssl");
@@ -345,7 +345,7 @@ fn start_task(space: &Space, folder: &Path) -> Result<()> {
     spawn(space, folder, &["nginx", "-c", &path.display().to_string()]).map(drop)
 }
 
-/// Starts a program that ends with the space. What it says is in a file of the folder.
+/// Starts a program that exits with the namespace. Its output goes to a log file in the directory.
 fn spawn(space: &Space, folder: &Path, words: &[&str]) -> Result<Process> {
     let name = words[0].rsplit('/').next().unwrap_or_default();
     let log = File::create(folder.join(format!("{name}.log")))?;

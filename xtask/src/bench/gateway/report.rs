@@ -14,7 +14,7 @@ pub const IDLE: &str = "memory, idle";
 pub const CONNECTIONS: &str = "memory, many connections";
 pub const ROUTES: &str = "memory, 5,000 routes";
 
-/// The gateway's figure as a ratio to that of HAProxy, nginx, Caddy and Traefik.
+/// Bounds on the ratio of the gateway's result to that of HAProxy, nginx, Caddy and Traefik.
 type Goals = [Option<Bound>; 4];
 
 const COST: Goals = [
@@ -24,9 +24,9 @@ const COST: Goals = [
     Some(Bound::AtLeast(1.0)),
 ];
 const NONE: Goals = [None; 4];
-/// MiB of the idle gateway.
+/// The memory goal for the idle gateway, in MiB.
 const SMALL: Bound = Bound::AtMost(30.0);
-/// What a CPU second is worth among 5,000 routes, compared with ten.
+/// The goal for requests per CPU second with 5,000 routes, relative to ten routes.
 const FLAT: Bound = Bound::AtLeast(0.95);
 
 pub struct Figure {
@@ -55,7 +55,7 @@ pub const ALL: &[Figure] = &[
     figure(ROUTES, "MiB", NONE),
 ];
 
-/// One measurement. The sides take turns, so the same place in their rows means the same time.
+/// One measurement. The proxies take turns, so the n-th rows of all proxies come from the same round.
 pub struct Row {
     figure: &'static str,
     side: &'static str,
@@ -73,7 +73,7 @@ fn values(rows: &[Row], figure: &str, side: &str) -> Vec<f64> {
     rows.map(|row| row.value).collect()
 }
 
-/// Of a figure and a side to another figure and side.
+/// Returns the median of the per-round ratios. Each operand is a metric name and a proxy name.
 fn ratio(rows: &[Row], of: [&str; 2], to: [&str; 2]) -> Option<Median> {
     let (of, to) = (values(rows, of[0], of[1]), values(rows, to[0], to[1]));
     let ratios: Vec<f64> = of.iter().zip(to).map(|(of, to)| of / to).collect();
@@ -111,7 +111,7 @@ pub fn of_rows(rows: &[Row]) -> Report {
     Report::new("gateway", &json(rows), paragraphs)
 }
 
-/// Goals of the gateway by itself.
+/// Checks the goals that involve no other proxy.
 fn alone(rows: &[Row]) -> Vec<String> {
     let gateway = SIDES[0];
     let flat = ratio(rows, [MANY_ROUTES, gateway], [KEPT, gateway]);

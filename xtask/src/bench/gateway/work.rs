@@ -1,22 +1,21 @@
-//! Defines the kinds of load for `bench gateway`, and parses the output of wrk and h2load.
+//! Defines the workloads of `bench gateway`, and parses the output of wrk and h2load.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-/// From this one, half load is known.
+/// The workload from which half load is derived.
 pub const KEPT: &str = "HTTP/1.1, connections kept";
-/// Compared with the same among ten.
+/// Compared with the same workload on ten routes.
 pub const MANY_ROUTES: &str = "among 5,000 routes";
 
 pub struct Work {
     pub name: &'static str,
     pub is_tls: bool,
-    /// Asks the proxies that have 5,000 routes instead of ten.
+    /// Targets the proxies that have 5,000 routes instead of ten.
     pub many_routes: bool,
     pub path: &'static str,
-    /// A client with its options; the number of seconds follows the last one if that is `-d` or `-D`. It is started again until the
-    /// time is over.
+    /// The client and its options. If the last option is `-d` or `-D`, the duration in seconds is appended. The client is restarted until the time is up.
     pub client: &'static [&'static str],
 }
 
@@ -88,12 +87,12 @@ pub const ALL: &[Work] = &[
     },
 ];
 
-/// What one proxy did.
+/// The result of one workload on one proxy.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub answers: u64,
     pub elapsed: Duration,
-    /// Of all processes of the proxy.
+    /// Summed over all processes of the proxy.
     pub cpu: Duration,
 }
 
@@ -107,10 +106,10 @@ impl Sample {
     }
 }
 
-/// How many answers the client got.
+/// Parses the number of responses from the output of wrk or h2load.
 ///
 /// # Errors
-/// When not all went well: an error is answered sooner than a request.
+/// If any request failed. Errors are served faster, so they would distort the result.
 pub fn answers(said: &str) -> Result<u64> {
     let number = |line: &str| line.split_whitespace().next()?.parse().ok();
     let wrk = said.lines().find(|line| line.contains(" requests in "));
@@ -121,13 +120,13 @@ pub fn answers(said: &str) -> Result<u64> {
         return number(line).with_context(|| line.to_string());
     }
     let h2load = said.lines().find_map(|line| line.strip_prefix("requests: "));
-    let line = h2load.with_context(|| format!("the client said {said:?}"))?;
+    let line = h2load.with_context(|| format!("unexpected client output {said:?}"))?;
     let is_well = line.contains(" 0 failed, 0 errored, 0 timeout") && said.contains(" 0 3xx, 0 4xx, 0 5xx");
     ensure!(is_well, "requests failed: {said}");
     number(line).with_context(|| line.to_string())
 }
 
-/// Microseconds of each request in the log of h2load: start, status and duration, with tabs between.
+/// Parses each request's duration in microseconds from h2load's log. Its tab-separated columns are start, status and duration.
 pub fn durations(log: &str) -> Vec<f64> {
     let last = log.lines().filter_map(|line| line.split('\t').nth(2));
     last.filter_map(|duration| duration.parse().ok()).collect()

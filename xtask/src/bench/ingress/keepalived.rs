@@ -1,4 +1,4 @@
-//! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the holders of its addresses.
+//! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the active node of each address.
 //!
 //! There are two addresses, with advertisement intervals of 1 s and 100 ms. Both are usually on the same node, so one kill measures
 //! both. Under load, the address with the short interval sometimes moves even though no node died.
@@ -22,17 +22,17 @@ use skep_tests::{Client, network, testbox, until};
 
 use super::measure::{SMOKE_LENGTH, Seen, Watch};
 
-/// Adverts and addresses.
+/// Each advertisement interval in seconds, with its address.
 pub const ADVERTS: [(&str, Ipv4Addr); 2] = [
     ("1", Ipv4Addr::new(192, 168, 50, 111)),
     ("0.1", Ipv4Addr::new(192, 168, 50, 112)),
 ];
 const PORT: u16 = 8080;
-/// Below this a death is noticed sooner: 256 minus it, in 256ths of an advert, is the skew (RFC 5798).
+/// Node priorities count down from this. A high priority detects a failure sooner: the skew time is (256 - priority) / 256 of the advertisement interval (RFC 5798).
 const HIGHEST: usize = 250;
 const NODES: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Three adverts of 1 s, the skew, and what follows.
+/// Covers three advertisement intervals of 1 s, the skew time, and the recovery.
 const WATCHED: Duration = Duration::from_secs(8);
 const BEFORE_KILL: Duration = Duration::from_millis(1500);
 
@@ -42,7 +42,7 @@ struct Node {
     programs: Vec<Child>,
 }
 
-/// Switch, client and nodes; everything goes when this is dropped.
+/// The switch, the client and the nodes. All are removed on drop.
 pub struct Keepalived {
     run: Arc<Run>,
     testbox: PathBuf,
@@ -52,7 +52,7 @@ pub struct Keepalived {
     smoke: bool,
 }
 
-/// One kill, seen through the address of one interval of adverts.
+/// The effect of one kill on the address with the advertisement interval `advert`.
 pub struct Kill {
     pub advert: &'static str,
     pub seen: Seen,
@@ -81,7 +81,7 @@ impl Keepalived {
         for number in 1..=NODES {
             let node = all.start_node(number)?;
             all.nodes.push(node);
-            // The first takes both addresses before another could take one of them.
+            // Let the first node take both addresses before the next node starts.
             all.whole()?;
         }
         Ok(all)
@@ -95,7 +95,7 @@ impl Keepalived {
         if !line.exists() {
             mkfifo(&line, Mode::S_IRUSR | Mode::S_IWUSR).with_context(|| line.display().to_string())?;
         }
-        // It asks for the name of its node when it starts, and no name server answers here.
+        // keepalived resolves its host name at startup, and there is no DNS server here.
         fs::write(
             directory.join("hosts"),
             format!("127.0.0.1 localhost\n{} {name}\n", network::node_address(number)),
@@ -106,7 +106,7 @@ impl Keepalived {
             "--cable".to_string(),
             line.display().to_string(),
             "--bind".to_string(),
-            // As the node sees its directory of the run.
+            // The source is the node's own path of its run directory.
             "/run/skep/hosts:/etc/hosts".to_string(),
         ];
         let space = Space::start(&self.testbox, &name, &arguments, false)?;
@@ -140,7 +140,7 @@ impl Keepalived {
         })
     }
 
-    /// Waits until each address is on one node and answers; which node that is.
+    /// Waits until each address is on exactly one node and responds. Returns the index of that node for each address.
     fn whole(&self) -> Result<[usize; ADVERTS.len()]> {
         let (holders, _) = until("each address on one node", PATIENCE, || {
             let mut holders = [None; ADVERTS.len()];
@@ -160,14 +160,14 @@ impl Keepalived {
         })?;
         for (_, address) in ADVERTS {
             let url = format!("http://{address}:{PORT}/");
-            until("an answer of the address", PATIENCE, || {
+            until("a response from the address", PATIENCE, || {
                 Ok(self.client.get(&url, 1)?[0].ok.then_some(()))
             })?;
         }
         Ok(holders)
     }
 
-    /// One kill of the holder of each address, of both at once where it is the same node.
+    /// Kills the active node of each address. If both addresses are on the same node, one kill measures both.
     pub fn kill_holders(&mut self) -> Result<Vec<Kill>> {
         let mut kills = Vec::new();
         // A smoke run skips the short interval. On a busy machine, that address may move while the sessions open.
@@ -183,7 +183,7 @@ impl Keepalived {
         Ok(kills)
     }
 
-    /// Kills a node under load, starts it anew and waits until all is whole again.
+    /// Kills a node under load, restarts it, and waits until both addresses respond again.
     fn kill(&mut self, victim: usize, held: &[usize]) -> Result<Vec<Kill>> {
         let length = if self.smoke { SMOKE_LENGTH } else { WATCHED };
         let mut watches = Vec::new();
@@ -215,7 +215,7 @@ impl Keepalived {
         let node = self.start_node(dead.number)?;
         self.nodes.insert(at, node);
         if !self.smoke {
-            // One advert of 1 s and more: until then it does not know who holds.
+            // Wait well over one advertisement interval of 1 s, so that the restarted node learns which node is active.
             std::thread::sleep(Duration::from_secs(4));
         }
         self.whole()?;
@@ -224,7 +224,7 @@ impl Keepalived {
 }
 
 impl Node {
-    /// As the harness does it with a node of Skep: the cable, and the first process with all others.
+    /// Kills the node as the test harness kills a Skep node: disconnects its switch port, then kills its init process and thereby all others.
     fn kill_now(&self, switch: &Space) -> Result<u128> {
         let init = self.space.init();
         let killed_ms = unix_ms();
@@ -268,7 +268,7 @@ fn addresses(space: &Space) -> Result<String> {
     .ok()
 }
 
-/// All nodes begin as backups and a returning node takes nothing back: as little happens as can.
+/// All nodes start as backups and never preempt, which keeps failovers to a minimum.
 fn configuration(number: usize) -> String {
     let mut text = "global_defs {\n    vrrp_version 3\n}\n".to_string();
     for (id, (advert, address)) in ADVERTS.iter().enumerate() {

@@ -6,22 +6,22 @@ use std::fs;
 use anyhow::{Context, Result};
 use skep_tests::{Cluster, Node};
 
-/// What the agent logs when its opinion about a peer changes.
+/// The message that the agent logs when it marks a peer as dead or alive.
 const LINE: &str = "peer mark changed";
 
-/// What it logs when it learns of another holder.
+/// The message that the agent logs when it learns of a floating IP's new active node.
 const HOLDER: &str = "holder of an ingress address";
 
-/// A node's opinion about another one changed.
+/// A log event: a node marked a peer as dead or alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     pub at_ms: u128,
-    /// The index of the node that it is about.
+    /// The peer's node index.
     pub about: u32,
     pub alive: bool,
 }
 
-/// All of a node's marks, from its agent's first start on.
+/// Reads all marks that a node has logged since its agent's first start.
 pub fn of(node: &Node) -> Result<Vec<Mark>> {
     Ok(parse(&log(node)?))
 }
@@ -53,7 +53,7 @@ fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|word| word.strip_prefix(name))
 }
 
-/// When each holder of an address became known, and its index.
+/// Returns the time and the node index of each logged change of the active node.
 fn holders(log: &str) -> Vec<(u128, u32)> {
     let holder = |line: &str| {
         let index = field(line, "holder=")?.strip_prefix("Some(")?.strip_suffix(')')?;
@@ -63,7 +63,7 @@ fn holders(log: &str) -> Vec<(u128, u32)> {
     lines.filter_map(holder).collect()
 }
 
-/// Time from `killed_ms` until the first of the living nodes knew another holder than the dead one; None while none does.
+/// Returns the time from `killed_ms` until the first live node learned of a new active node, or `None` if none has yet.
 pub fn taken_over_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Option<f64>> {
     let mut first = None;
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
@@ -77,7 +77,7 @@ pub fn taken_over_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Op
     Ok(first.map(|ms| ms as f64))
 }
 
-/// Time from `killed_ms` until the last of the living nodes had marked the dead one; None while one has not.
+/// Returns the time from `killed_ms` until all live nodes had marked the dead one, or `None` if one has not yet.
 pub fn detection_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Option<f64>> {
     let mut last = 0;
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
@@ -93,7 +93,7 @@ pub fn detection_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Opt
     Ok(Some(last as f64))
 }
 
-/// Marks since `begin_ms` of nodes that were alive: all but those of `dead`, by living nodes.
+/// Counts how often, since `begin_ms`, a live node marked a node other than `dead` as dead.
 pub fn wrong(cluster: &Cluster, dead: Option<u32>, begin_ms: u128) -> Result<usize> {
     let mut count = 0;
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
@@ -106,7 +106,7 @@ pub fn wrong(cluster: &Cluster, dead: Option<u32>, begin_ms: u128) -> Result<usi
     Ok(count)
 }
 
-/// No living node has a mark left. A node forgets its marks when it restarts, but they stay in its log.
+/// Returns whether no live node still marks a peer as dead. A node forgets its marks when it restarts, but they stay in its log.
 pub fn none_left(cluster: &Cluster, restarted_ms: &[u128]) -> Result<bool> {
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
         let mut marks = of(node)?;

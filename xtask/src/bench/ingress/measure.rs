@@ -1,5 +1,4 @@
-//! Sends traffic from the outside client to an ingress address while the address's holder is killed, and records the results. The
-//! traffic consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
+//! Sends traffic from the external client to a floating IP while its active node is killed, and records the results. The traffic consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -8,32 +7,30 @@ use anyhow::{Context, Result};
 use skep_tests::session::{Answers, Connects, Sessions};
 use skep_tests::{Answered, Client, Connected, Session, SessionKind};
 
-/// From one question to the address to the next.
 const QUESTIONS: Duration = Duration::from_millis(2);
-/// Kind, how many, and the pause between two exchanges of one.
+/// Each session kind, the number of sessions, and the delay between two exchanges in a session.
 const SESSIONS: [(SessionKind, usize, Duration); 4] = [
     (SessionKind::Echo, 4, Duration::from_millis(5)),
     (SessionKind::Idle, 20, Duration::ZERO),
     (SessionKind::Stream, 4, Duration::ZERO),
     (SessionKind::Udp, 4, Duration::from_millis(5)),
 ];
-/// New connections a second.
 const CONNECTS: u32 = 50;
 
 /// The duration of the traffic in a smoke run.
 pub const SMOKE_LENGTH: Duration = Duration::from_secs(2);
 
-/// Questions, sessions and new connections under way.
+/// The running queries, sessions and connection attempts.
 pub struct Watch {
     answers: Answers,
     sessions: Vec<Sessions>,
     connects: Connects,
 }
 
-/// What they saw.
+/// The results of a finished [`Watch`].
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// The machine's load average over a minute, at the end.
+    /// The machine's one-minute load average at the end.
     pub load: f64,
     pub answered: Answered,
     pub connected: Connected,
@@ -41,7 +38,7 @@ pub struct Seen {
 }
 
 impl Watch {
-    /// Starts everything; all sessions are open when it returns.
+    /// Starts the traffic. All sessions are open when this returns.
     pub fn start(client: &Client, address: Ipv4Addr, port: u16, length: Duration) -> Result<Self> {
         let target = format!("{address}:{port}");
         let sessions = SESSIONS
@@ -55,7 +52,7 @@ impl Watch {
         })
     }
 
-    /// Waits for the end.
+    /// Waits until the traffic ends.
     pub fn finish(self) -> Result<Seen> {
         let mut sessions = Vec::new();
         for running in self.sessions {
@@ -71,7 +68,7 @@ impl Watch {
 }
 
 impl Seen {
-    /// The longest pause of a session that speaks all the time and lives.
+    /// The longest stall of any surviving session, except the idle ones.
     pub fn longest_stall_ms(&self) -> Option<u64> {
         let living = self
             .sessions
@@ -81,7 +78,7 @@ impl Seen {
     }
 }
 
-/// The machine's load average over a minute.
+/// The machine's one-minute load average.
 pub fn load_average() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/loadavg").context("read /proc/loadavg")?;
     let first = text.split_whitespace().next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Writes the results of `bench ingress` as a table and as JSON. Also decides which gap in the answers was caused by killing the node.
+//! Writes the results of `bench ingress` as a table and as JSON. Also decides which gap in the responses was caused by killing the node.
 
 use serde_json::{Value, json};
 use skep_tests::Session;
@@ -9,23 +9,23 @@ use super::swarm;
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Summary, summarize};
 
-/// Before this much time after a kill an address has moved, if all is well; who moves it later leaves a gap that began before.
+/// An address normally fails over within this time after a kill. If it takes longer, the gap still starts within this window.
 const MOVED_MS: u128 = 500;
 
-/// One kill of anybody, in the figures that are told.
+/// The reported results of one kill, for Skep or keepalived.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Who and which variant: rows of one name are summed up together.
+    /// The software and the variant. Rows with the same name are summarized together.
     pub name: String,
-    /// The machine's load average over a minute.
+    /// The machine's one-minute load average.
     pub load: f64,
     pub detection_ms: Option<f64>,
     pub taken_over_ms: Option<f64>,
-    /// How long the address did not answer because of the kill: the longest gap over the time in which the address moves.
+    /// The outage caused by the kill: the longest gap in the responses that overlaps the failover window.
     pub gap_ms: f64,
-    /// The longest gap at another time: what the machine itself costs.
+    /// The longest gap outside the failover window. It shows the machine's background noise.
     pub hiccup_ms: f64,
-    /// The longest pause of a session that speaks all the time and lives.
+    /// The longest stall of any surviving session, except the idle ones.
     pub stall_ms: Option<f64>,
     pub sessions: usize,
     pub lost: Vec<String>,
@@ -52,7 +52,7 @@ impl Row {
         }
     }
 
-    /// keepalived moves an address and knows of no connection: all that failed are lost.
+    /// keepalived only moves the address and tracks no connections, so all failed sessions count as lost.
     pub fn of_keepalived(kill: &keepalived::Kill) -> Self {
         let name = format!("keepalived {} s", kill.advert);
         let failed = kill.seen.sessions.iter().filter(|session| !session.ok);
@@ -111,7 +111,7 @@ fn told(session: &Session) -> String {
     )
 }
 
-/// Names in the order in which they first came.
+/// Returns the distinct row names in order of first appearance.
 fn names(rows: &[Row]) -> Vec<&str> {
     let mut names: Vec<&str> = Vec::new();
     for row in rows {
@@ -134,7 +134,7 @@ pub fn of_rows(rows: &[Row], stress: &Value) -> Report {
     Report::new("ingress", &json, vec![table, note.to_string()])
 }
 
-/// Sums up all rows of one name.
+/// Summarizes all rows with this name as one table row.
 fn line(rows: &[Row], name: &str) -> String {
     let rows = rows.iter().filter(|row| row.name == name);
     let sum = |figure: fn(&Row) -> usize| rows.clone().map(figure).sum::<usize>();

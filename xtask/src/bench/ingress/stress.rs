@@ -14,12 +14,12 @@ use super::swarm::{Swarm, Variant};
 use crate::bench::stress::Stress;
 use crate::step;
 
-/// Longer than a kill takes on a machine that has no core free.
+/// Longer than a kill takes on a fully loaded machine.
 const UNTIL_ENDED_S: u64 = 600;
 /// A busy process on each core.
 const ALL_CORES: &[&str] = &["--cpu", "0"];
 
-/// So many seconds without a kill, then so many kills; what is told of both.
+/// Runs stress-ng for `seconds` without a kill, then kills a node `kills` times under stress. Returns the results of both phases.
 pub fn run(swarm: &Swarm, seconds: u64, kills: usize) -> Result<(Value, Vec<Row>)> {
     let quiet = step::timed("stress-ng on all cores, no kill", || without_kill(swarm, seconds))?;
     let mut rows = Vec::new();
@@ -54,7 +54,7 @@ fn without_kill(swarm: &Swarm, seconds: u64) -> Result<Value> {
 fn with_kill(swarm: &Swarm) -> Result<Row> {
     let victim = swarm.prepare(Variant::Plain)?;
     let stress = Stress::start(ALL_CORES, UNTIL_ENDED_S)?;
-    // Until the load is there; the kill itself takes a while to prepare as well.
+    // Let the load build up. Preparing the kill also takes a while.
     std::thread::sleep(Duration::from_secs(3));
     let kill = swarm.kill(Variant::Plain, victim);
     drop(stress);

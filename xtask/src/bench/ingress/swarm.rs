@@ -18,29 +18,29 @@ use super::measure::{SMOKE_LENGTH, Seen, Watch};
 
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Even on two nodes: what is added to that and taken away again is the newest task.
+/// Divides evenly between two nodes, so scaling up and down again removes the newest task.
 const REPLICAS: usize = 4;
-/// The port of a service with a task on every node. The one without a task on node N has the N-th port after it.
+/// The port of the service with a task on every node. The service without a task on node N uses this port + N.
 const EVERYWHERE: u16 = 8080;
 const WATCHED: Duration = Duration::from_secs(5);
-/// Scaling under the sessions takes its time.
+/// Longer, because the service is scaled while the sessions run.
 const WATCHED_SCALED: Duration = Duration::from_secs(12);
 const BEFORE_KILL: Duration = Duration::from_millis(1000);
-/// What is watched less long than this after the kill may have missed the end of the gap.
+/// The traffic must continue this long after the kill, or it may miss the end of the gap.
 const LEAST_AFTER_KILL: Duration = Duration::from_secs(3);
 
-/// Who is killed, and through what the address is watched.
+/// Which node is killed, and which service receives the traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Variant {
-    /// The holder runs no task of the service and does not lead.
+    /// The active node runs no task of the service and is not the leader.
     Plain,
-    /// The holder runs a task of the service.
+    /// The active node runs a task of the service.
     Backend,
-    /// The holder leads the swarm.
+    /// The active node is the swarm's leader.
     Leader,
-    /// Both.
+    /// The active node is the leader and runs a task of the service.
     LeaderBackend,
-    /// As plain, and the service was scaled up and down under the sessions.
+    /// Like plain, but the service is scaled up and down while the sessions run.
     Scaled,
 }
 
@@ -72,23 +72,23 @@ impl Variant {
     }
 }
 
-/// One kill.
+/// The results of one kill.
 pub struct Kill {
     pub variant: Variant,
     pub seen: Seen,
     pub killed_ms: u128,
-    /// Until the last living node had marked the dead one.
+    /// The time until all live nodes had marked the dead one.
     pub detection_ms: Option<f64>,
-    /// Until the first living node knew another holder.
+    /// The time until the first live node learned of a new active node.
     pub taken_over_ms: Option<f64>,
     pub wrong_marks: usize,
-    /// Sessions that ended though their task lives.
+    /// Sessions that failed although their task survived.
     pub lost: Vec<Session>,
-    /// Sessions whose task ran on the dead node, or was gone before.
+    /// Sessions whose task ran on the dead node or had stopped earlier.
     pub ended: Vec<Session>,
 }
 
-/// A swarm with its address and services.
+/// A swarm with its floating IP and services.
 pub struct Swarm {
     pub cluster: Cluster,
     binary: PathBuf,
@@ -157,10 +157,10 @@ impl Swarm {
 
     fn living(&self) -> Result<&Node> {
         let mut nodes = self.cluster.nodes.iter();
-        nodes.find(|node| node.is_alive()).context("no node lives")
+        nodes.find(|node| node.is_alive()).context("no node is alive")
     }
 
-    /// The name of the node that holds the address, in the eyes of `node`.
+    /// Returns the name of the floating IP's active node, as `node` sees it.
     pub fn holder(&self, node: &Node) -> Result<Option<String>> {
         let text = self.skep(node, &["ingress", "ls", "-o", "json"])?;
         let list: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
@@ -185,7 +185,7 @@ impl Swarm {
         Ok(())
     }
 
-    /// Three Ready nodes, a leader, a holder, all tasks and no mark.
+    /// Waits for three Ready nodes, a leader, an active node and all tasks, and until no node is marked as dead.
     pub fn whole(&self) -> Result<()> {
         let node = self.living()?;
         swarm::wait_for_nodes(node, self.cluster.nodes.len(), PATIENCE)?;
@@ -203,10 +203,10 @@ impl Swarm {
         until("no mark on any node", PATIENCE, || {
             Ok(marks::none_left(&self.cluster, &self.restarted_ms.borrow())?.then_some(()))
         })?;
-        until("a holder", PATIENCE, || self.holder(node))?;
-        // A published port answers through every node before one of them goes.
+        until("an active node", PATIENCE, || self.holder(node))?;
+        // The published port must respond through every node before one is killed.
         for member in &self.cluster.nodes {
-            until("an answer through the node", PATIENCE, || {
+            until("a response through the node", PATIENCE, || {
                 let url = format!("http://{}:{EVERYWHERE}/", member.address());
                 Ok(self.cluster.client.get(&url, 1)?[0].ok.then_some(()))
             })?;
@@ -227,11 +227,11 @@ impl Swarm {
         held.or_else(|| all.next()).context("no node to kill")
     }
 
-    /// Moves the address to where the variant wants it; the node that holds it now and is to be killed.
+    /// Moves the floating IP to a node that fits the variant, and returns that node as the victim.
     pub fn prepare(&self, variant: Variant) -> Result<&Node> {
         let (victim, _) = until("a node to kill", PATIENCE, || self.victim(variant).map(Some))?;
         let other = self.other(victim)?;
-        // Also if it holds the address already: else that goes back to a better owner which was killed before.
+        // Move it even if the victim is already active. Otherwise the address fails back to a preferred node that was killed earlier.
         self.skep(other, &["ingress", "move", &ADDRESS.to_string(), victim.name()])?;
         self.held_by(victim.name())?;
         if variant == Variant::Scaled {
@@ -240,7 +240,7 @@ impl Swarm {
         Ok(victim)
     }
 
-    /// Earlier kills may have left all tasks on one node; then scaling down would take one of the old ones.
+    /// Earlier kills may have left all tasks on one node. Scaling down would then remove one of the old tasks.
     fn spread_anew(&self, node: &Node, name: &str) -> Result<()> {
         for replicas in [0, self.replicas] {
             self.scale(node, name, replicas)?;
@@ -248,7 +248,7 @@ impl Swarm {
         Ok(())
     }
 
-    /// Waits until so many containers run, no more and no fewer.
+    /// Scales the service, and waits until exactly `replicas` containers run.
     fn scale(&self, node: &Node, name: &str, replicas: usize) -> Result<()> {
         node.docker_ok(&["service", "scale", "--detach", &format!("{name}={replicas}")])?;
         swarm::wait_for_replicas(node, name, &format!("{replicas}/{replicas}"), PATIENCE)?;
@@ -259,7 +259,7 @@ impl Swarm {
         Ok(())
     }
 
-    /// Kills the holder under load.
+    /// Kills the active node under load.
     pub fn kill(&self, variant: Variant, victim: &Node) -> Result<Kill> {
         let other = self.other(victim)?;
         let (port, name) = if variant.has_backend() {
@@ -311,7 +311,7 @@ impl Swarm {
         })
     }
 
-    /// Starts a killed node anew and waits until the swarm is whole.
+    /// Restarts a killed node and waits until the swarm is healthy.
     pub fn revive(&self, victim: &Node) -> Result<()> {
         self.restarted_ms.borrow_mut()[victim.number() - 1] = unix_ms();
         victim.revive()?;
@@ -325,7 +325,7 @@ impl Swarm {
             .context("no other node")
     }
 
-    /// The number by which the nodes' logs know `node`.
+    /// Returns the index that identifies `node` in the agents' logs.
     fn index(&self, asked: &Node, node: &Node) -> Result<u32> {
         let text = self.skep(asked, &["status", "-o", "json"])?;
         let status: Value = serde_json::from_str(&text).with_context(|| text.clone())?;

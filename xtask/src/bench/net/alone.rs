@@ -13,7 +13,7 @@ use crate::bench::goal::{Bound, describe, judged, verdict};
 use crate::bench::report::table;
 use crate::bench::statistics::median;
 
-/// By which `--only` finds this part.
+/// The name that `--only` matches.
 pub const NAME: &str = "alone";
 
 pub struct Figure {
@@ -33,14 +33,14 @@ impl Figure {
     }
 }
 
-/// How long a client waits that calls a VIP behind which nobody is.
+/// Measures how long a client waits to be refused by a VIP without tasks.
 pub fn refusal(way: &Way) -> Result<Figure> {
     let text = way.testbox("connect", &["--rate", "100", "--seconds", "1"])?;
-    let last = text.lines().last().context("connect said nothing")?;
+    let last = text.lines().last().context("connect printed nothing")?;
     let summary: Value = serde_json::from_str(last).with_context(|| last.to_string())?;
     ensure!(
         summary["failed"] == summary["connects"],
-        "somebody answered: {last}"
+        "a connection succeeded: {last}"
     );
     Ok(Figure {
         name: "a VIP without a task refuses within ms (slowest of 100)",
@@ -49,7 +49,7 @@ pub fn refusal(way: &Way) -> Result<Figure> {
     })
 }
 
-/// Memory of the maps that the agent has open, by what the kernel says of its descriptors (proc(5), fdinfo).
+/// Sums the memory of the eBPF maps that the agent has open, from the fdinfo of its descriptors (proc(5)).
 pub fn maps(node: &Node) -> Result<Figure> {
     let directory = format!("/proc/{}/fdinfo", node.agent()?.pid);
     let mut sizes = BTreeMap::new();
@@ -63,7 +63,7 @@ pub fn maps(node: &Node) -> Result<Figure> {
             let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
             value.trim().parse::<u64>().ok()
         };
-        // Programs have a size, too, but no such number.
+        // Programs also have `memlock`, but no `map_id`.
         if let (Some(id), Some(bytes)) = (field("map_id"), field("memlock")) {
             sizes.insert(id, bytes);
         }

@@ -13,7 +13,7 @@ use super::plain::Plain;
 use crate::bench::goal::Bound;
 use crate::step;
 
-/// All that is measured, at once on the machine. What Skep is compared with is made for the first contest that needs it.
+/// All setups under test, which run side by side on the machine. The baselines are created when a comparison first needs them.
 pub struct Places {
     testbox: Testbox,
     plain: OnceCell<Plain>,
@@ -32,7 +32,7 @@ impl Places {
     }
 
     fn plain(&self) -> Result<&Plain> {
-        let what = "make the bare way, and the kernel's bridge and VXLAN";
+        let what = "set up the direct link, and the kernel's bridge and VXLAN";
         made(&self.plain, what, || Plain::build(self.testbox.clone()))
     }
 
@@ -60,11 +60,11 @@ fn made<'a, T>(cell: &'a OnceCell<T>, what: &str, make: impl FnOnce() -> Result<
     }
 }
 
-/// Who takes part under which name.
+/// A named participant in a comparison.
 pub struct Side {
     pub name: &'static str,
     pub way: fn(&Places) -> Result<Way>,
-    /// Meanwhile, somebody reads `skep flows`.
+    /// Whether `skep flows` runs during the measurement.
     pub is_watched: bool,
 }
 
@@ -84,16 +84,16 @@ const fn watched(way: fn(&Places) -> Result<Way>) -> Side {
     }
 }
 
-/// What the ratio of one figure shall be.
+/// The bound on the ratio of one metric.
 pub struct Goal {
     pub work: &'static str,
     pub unit: &'static str,
-    /// Instead of the one that the contest names.
+    /// Overrides the comparison's reference candidate.
     pub against: Option<&'static str>,
     pub bound: Bound,
 }
 
-/// Sides that do the same work in turn. `judged` is held against `against`.
+/// Candidates that run the same workloads in turn. The goals apply to the ratio of `judged` to `against`.
 pub struct Contest {
     pub name: &'static str,
     pub works: &'static [Work],
@@ -101,12 +101,12 @@ pub struct Contest {
     pub judged: &'static str,
     pub against: &'static str,
     pub goals: &'static [Goal],
-    /// Between nodes every packet goes by itself, see `cut_bundles`.
+    /// Whether traffic between nodes is segmented into single packets. See `cut_bundles`.
     pub cut: bool,
 }
 
 impl Contest {
-    /// Runs of a round.
+    /// The number of measurements in one round.
     pub fn runs(&self) -> usize {
         self.works.len() * self.sides.len()
     }
@@ -165,7 +165,7 @@ const BY_VIP: &[Goal] = &[
 
 const PUBLISHED: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
 
-/// Whoever looks for a fault makes it no worse.
+/// Debugging with `skep flows` must not make a problem worse.
 const WATCHED: &[Goal] = &[
     goal("requests", "1/s", Bound::AtLeast(0.98)),
     goal("connects", "1/s", Bound::AtLeast(0.98)),

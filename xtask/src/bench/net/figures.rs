@@ -6,7 +6,7 @@ use serde::Deserialize;
 /// One kind of traffic.
 pub struct Work {
     pub name: &'static str,
-    /// For `skep-testbox load`.
+    /// The arguments for `skep-testbox load`.
     pub arguments: &'static [&'static str],
     pub figures: &'static [Figure],
 }
@@ -24,7 +24,7 @@ pub struct Sample {
     pub p999_us: f64,
 }
 
-/// A number of a run.
+/// A value computed from a sample.
 pub struct Figure {
     pub unit: &'static str,
     pub of: fn(&Sample) -> f64,
@@ -34,7 +34,7 @@ const GBITS: Figure = Figure {
     unit: "Gbit/s",
     of: |sample| sample.bytes as f64 * 8e-9 / sample.seconds,
 };
-/// Of both programs, with what the kernel did in their time.
+/// CPU time of the client and the server, including their time in the kernel.
 const CPU: Figure = Figure {
     unit: "CPU s/GB",
     of: |sample| sample.cpu_seconds / (sample.bytes as f64 * 1e-9),
@@ -71,25 +71,25 @@ pub const STREAM_16: Work = Work {
     arguments: &["--kind", "stream", "--flows", "16"],
     figures: &[GBITS],
 };
-/// One connection, 64 bytes to and fro.
+/// 64-byte requests and responses on one connection.
 pub const REQUESTS: Work = Work {
     name: "requests",
     arguments: &["--kind", "requests"],
     figures: &[RATE, P50, P99, P999],
 };
-/// A connection for each.
+/// A new connection for each request.
 pub const CONNECTS: Work = Work {
     name: "connects",
     arguments: &["--kind", "connects"],
     figures: &[RATE, P50, P99],
 };
-/// Of 64 bytes, those that arrive.
+/// 64-byte datagrams. Only those that arrive are counted.
 pub const DATAGRAMS: Work = Work {
     name: "datagrams",
     arguments: &["--kind", "datagrams"],
     figures: &[RATE],
 };
-/// To a name server, a hundred on their way at once.
+/// DNS queries, with a hundred in flight.
 pub const QUESTIONS: Work = Work {
     name: "questions",
     arguments: &["--kind", "questions", "--flows", "100", "--name", "far"],

@@ -16,7 +16,7 @@ const PUBLISHED: &str = "8080";
 const PUBLISHED_ELSEWHERE: &str = "8081";
 const PREFIX_V6: &str = "2001:db8:50::";
 
-/// A network, and what its addresses begin with.
+/// An overlay network and the text prefix of its addresses.
 #[derive(Clone, Copy)]
 pub struct Network {
     name: &'static str,
@@ -27,7 +27,6 @@ pub const OPEN: Network = Network {
     name: "open",
     begin: "10.90.0.",
 };
-/// The encrypted one.
 pub const SAFE: Network = Network {
     name: "safe",
     begin: "10.91.0.",
@@ -39,7 +38,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// dockerd's own Swarm mode, and a port published by `docker run`. This kernel may have no IPVS: no VIPs.
+    /// Starts dockerd's own Swarm mode, and publishes a port with `docker run`. Uses no VIPs, because the kernel may lack IPVS.
     pub fn swarm(testbox: &Testbox) -> Result<Self> {
         let overlay = Self::form(
             Cluster::builder("peer").nodes(2).without_agent().build()?,
@@ -63,8 +62,7 @@ impl Overlay {
         overlay.network(OPEN, &[])?;
         overlay.network(SAFE, &["--opt", "encrypted"])?;
         let networks = ["--network", OPEN.name, "--network", SAFE.name];
-        // A target for each way of asking: the kernel makes a client wait that comes again from the same port, and by another
-        // way has other timestamps.
+        // Each path gets its own server. The kernel delays a client that reuses a source port with other TCP timestamps, as it would over another path.
         for (name, node) in [
             ("client", 1),
             ("near", 1),
@@ -102,7 +100,7 @@ impl Overlay {
         Ok(())
     }
 
-    /// One task, on that node, with a target beside it.
+    /// Creates a service with one task on `node`, and starts a server in the task's network namespace.
     fn service(&self, name: &str, node: usize, options: &[&str]) -> Result<()> {
         let place = format!("node.hostname=={}", self.cluster.node(node).name());
         let create = [
@@ -122,7 +120,7 @@ impl Overlay {
         self.serve(node, &container)
     }
 
-    /// A target in a container's network, but not in its cgroup.
+    /// Starts a server in a container's network namespace, but outside its cgroup.
     fn serve(&self, node: &Node, container: &str) -> Result<()> {
         let netns = format!("/proc/{}/ns/net", process(node, container)?);
         serve(&*node.space()?, Some(&netns), &self.testbox, ANY)
@@ -147,13 +145,13 @@ impl Overlay {
             .with_context(|| format!("{service} has no address in {}: {listed}", network.name))
     }
 
-    /// From the client's task.
+    /// Returns the path from the client's task to `to`.
     fn way(&self, to: String) -> Result<Way> {
         let (node, container) = self.task("client")?;
         let pid = node
             .engine(&["inspect", "--format", "{{.State.Pid}}", &container])?
             .ok()?;
-        // The number is of the node's own /proc.
+        // The PID belongs to the node's PID namespace.
         let node = node.space()?.init().pid;
         Ok(Way {
             netns: format!("/proc/{node}/root/proc/{pid}/ns/net"),
@@ -175,17 +173,17 @@ impl Overlay {
         self.way(format!("{address}:{PORT}"))
     }
 
-    /// From outside to a port that the second node publishes and has the task of.
+    /// The path from outside to a published port on the second node, which runs the task.
     pub fn published_here(&self) -> Result<Way> {
         self.published(2, PUBLISHED)
     }
 
-    /// The same through the first node, which has no task of it.
+    /// The path from outside to a published port on the first node, which does not run the task.
     pub fn published_elsewhere(&self) -> Result<Way> {
         self.published(1, PUBLISHED_ELSEWHERE)
     }
 
-    /// As [`Self::published_here`], by IPv6: Docker has no rule for that, but a process, docker-proxy.
+    /// Like [`Self::published_here`], but over IPv6. Docker has no firewall rule for that, so it uses docker-proxy.
     pub fn published_by_process(&self) -> Result<Way> {
         let add = |number| format!("ip address replace {PREFIX_V6}{number}/64 dev eth0 nodad");
         self.cluster.node(2).exec(&["sh", "-c", &add(2)])?.ok()?;
@@ -205,7 +203,7 @@ impl Overlay {
         })
     }
 
-    /// The client's name server.
+    /// Returns the address of the client's DNS server.
     fn resolver(&self) -> Result<String> {
         let (node, container) = self.task("client")?;
         let file = node.docker_ok(&["exec", &container, "cat", "/etc/resolv.conf"])?;
@@ -220,7 +218,7 @@ impl Overlay {
         self.way(format!("{}:53", self.resolver()?))
     }
 
-    /// A target on the client's node, with the name server's priority.
+    /// The path to an echo server on the client's node, which has the same scheduling priority as the DNS server.
     pub fn echo(&self) -> Result<Way> {
         let address = self.cluster.node(1).address().to_string();
         let node = self.cluster.node(1).space()?;
@@ -232,7 +230,7 @@ impl Overlay {
         self.way(format!("{address}:{PORT}"))
     }
 
-    /// Between the nodes' tunnels, see [`wireguard`].
+    /// The path through the nodes' tunnel devices. See [`wireguard`].
     pub fn tunnel(&self) -> Result<Way> {
         wireguard::ours(&self.cluster, &self.testbox)
     }
@@ -241,13 +239,13 @@ impl Overlay {
         wireguard::peer(&self.cluster, &self.testbox)
     }
 
-    /// Does something while a manager's `skep flows` shows the packets of all nodes.
+    /// Runs `work` while `skep flows` on a manager shows the packets of all nodes.
     pub fn watched<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let all = |wanted| {
             let what = if wanted {
-                "all nodes tell of packets"
+                "all nodes report packets"
             } else {
-                "no node does any more"
+                "no node reports packets"
             };
             until(what, PATIENCE, || {
                 for node in &self.cluster.nodes {
@@ -266,7 +264,7 @@ impl Overlay {
         Ok(done)
     }
 
-    /// What Skep is measured by alone.
+    /// Takes the measurements that apply only to Skep.
     pub fn alone(&self) -> Result<Vec<Figure>> {
         let first = self.cluster.node(1);
         let create = [
@@ -287,7 +285,7 @@ impl Overlay {
     }
 }
 
-/// The container's first process, by its number in the node's own /proc.
+/// Returns the PID of the container's init process in the node's PID namespace.
 fn process(node: &Node, container: &str) -> Result<String> {
     node.engine(&["inspect", "--format", "{{.State.Pid}}", container])?
         .ok()

@@ -12,24 +12,22 @@ use skep_tests::{command, testbox, until};
 
 use super::figures::{Sample, Work};
 
-/// Port of every target.
+/// The port of every server.
 pub const PORT: u16 = 9000;
 
-/// Every address of the place.
+/// The wildcard listen address.
 pub const ANY: &str = "0.0.0.0";
 
-/// Longer than any single figure takes.
+/// Longer than any single measurement takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How a program is started.
+/// A command prefix that sets the scheduling policy and priority.
 pub type Priority = [&'static str; 3];
-/// Ahead of whatever else the machine does: a build beside it would be measured instead. Among themselves they take turns, or
-/// one of many streams would get no CPU.
+/// Real-time priority, so that other load such as a build does not distort the results. The policy is round-robin, or one of many streams would starve.
 const AHEAD: Priority = ["chrt", "--rr", "10"];
-/// As everything else.
 pub const ALIKE: Priority = ["chrt", "--other", "0"];
 
-/// The program of clients and servers, and its priority.
+/// The executable for clients and servers, and its priority.
 #[derive(Clone)]
 pub struct Testbox {
     pub path: PathBuf,
@@ -46,8 +44,7 @@ impl Testbox {
     }
 }
 
-/// Starts a target in a space, or in another network namespace of it (a path there). On another CPU than what talks to it, if there
-/// is one. It ends with the space.
+/// Starts a server in `space`, or in the network namespace at the path `netns` inside it. The server is pinned to another CPU than the client, if there is one. It exits with the space.
 pub fn serve(space: &Space, netns: Option<&str>, testbox: &Testbox, listen: &str) -> Result<()> {
     let mut command = space.command(testbox.priority[0]);
     command.args(&testbox.priority[1..]);
@@ -72,8 +69,7 @@ pub fn serve(space: &Space, netns: Option<&str>, testbox: &Testbox, listen: &str
     Ok(())
 }
 
-/// From a network namespace to an address. Of a container only the network is entered: what limits its processes is no
-/// part of the way.
+/// The path from a network namespace to an address. The client enters only a container's network namespace, so the container's resource limits do not apply.
 #[derive(Clone)]
 pub struct Way {
     pub netns: String,
@@ -82,7 +78,7 @@ pub struct Way {
 }
 
 impl Way {
-    /// skep-testbox with a command that begins with an address.
+    /// Runs a skep-testbox command, with the destination as its first argument.
     pub fn testbox(&self, command: &str, arguments: &[&str]) -> Result<String> {
         let mut nsenter = Command::new(self.testbox.priority[0]);
         nsenter
@@ -108,11 +104,11 @@ impl Way {
         let ms = length.as_millis().to_string();
         let options = ["--cpu", "0", "--ms", &ms];
         let text = self.testbox("load", &[&options[..], work.arguments].concat())?;
-        serde_json::from_str(&text).with_context(|| format!("load said {text:?}"))
+        serde_json::from_str(&text).with_context(|| format!("invalid output of load: {text:?}"))
     }
 }
 
-/// The machine's, over a minute.
+/// The machine's one-minute load average.
 pub fn load_average() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/loadavg").context("read /proc/loadavg")?;
     let first = text.split_whitespace().next().context("/proc/loadavg is empty")?;

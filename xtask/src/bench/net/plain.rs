@@ -9,16 +9,16 @@ use super::place::{ANY, PORT, Testbox, Way, serve};
 
 const BARE: &str = "10.92.0";
 const BRIDGED: &str = "10.93.0";
-/// What a container's interface has beneath 50 bytes of VXLAN.
+/// The MTU of a container's interface, which leaves 50 bytes for VXLAN.
 const MTU: u32 = 1450;
 
-/// Two nodes on a switch. The first has two containers, which a cable connects as well, and the second has one.
+/// Two nodes on a switch. The first has two containers, which are also connected by a veth pair. The second has one container.
 pub struct Plain {
     testbox: Testbox,
     switch: Space,
     nodes: [Space; 2],
     client: Space,
-    #[expect(dead_code, reason = "namespaces end with them")]
+    #[expect(dead_code, reason = "dropping them removes the namespaces")]
     others: Vec<Space>,
 }
 
@@ -63,7 +63,7 @@ impl Plain {
         }
     }
 
-    /// One cable.
+    /// The path over a single veth pair.
     pub fn bare(&self) -> Way {
         self.way(&self.client, format!("{BARE}.2"))
     }
@@ -72,7 +72,7 @@ impl Plain {
         self.way(&self.client, format!("{BRIDGED}.2"))
     }
 
-    /// From node to node, without containers.
+    /// The path from node to node, without containers.
     pub fn bare_across(&self) -> Way {
         self.way(&self.nodes[0], node_address(2).to_string())
     }
@@ -82,7 +82,7 @@ impl Plain {
     }
 }
 
-/// A cable from container to container.
+/// Connects two containers with a veth pair.
 fn connect(one: &Space, other: &Space) -> Result<()> {
     let pid = other.init().pid;
     configure(
@@ -101,7 +101,7 @@ fn connect(one: &Space, other: &Space) -> Result<()> {
     Ok(())
 }
 
-/// A network's namespace on a node: a bridge, and a VXLAN device whose socket stays on the node.
+/// Sets up a network's namespace on a node, with a bridge and a VXLAN device. The VXLAN socket stays in the node's namespace.
 fn bridge(node: &Space, inside: &Space, peer: usize) -> Result<()> {
     let (peer, pid) = (node_address(peer), inside.init().pid);
     configure(
@@ -122,7 +122,7 @@ fn bridge(node: &Space, inside: &Space, peer: usize) -> Result<()> {
     )
 }
 
-/// A container on the bridge.
+/// Attaches a container to the bridge.
 fn attach(inside: &Space, container: &Space, number: usize) -> Result<()> {
     let pid = container.init().pid;
     configure(

@@ -2,20 +2,20 @@
 
 use crate::bench::statistics::Median;
 
-/// A figure, and each side's ratio.
+/// A metric, with the ratio of each candidate.
 pub struct Line {
     pub name: String,
     pub ratios: Vec<Option<Median>>,
 }
 
-/// Distinct to most eyes that see colours less well (Okabe and Ito).
+/// A palette that suits most colour-blind readers (Okabe and Ito).
 const COLOURS: [&str; 6] = ["#000000", "#e69f00", "#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 const LEFT: f64 = 190.0;
 const WIDTH: f64 = 560.0;
 const TOP: f64 = 70.0;
 const ROW: f64 = 14.0;
 const GAP: f64 = 10.0;
-/// The axis ends at 2 to the power of this, and at its reciprocal.
+/// The axis ranges from 2 to the power of minus this value to 2 to the power of this value.
 const REACH: f64 = 3.0;
 
 fn x(ratio: f64) -> f64 {

@@ -14,12 +14,12 @@ use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 use crate::step;
 
-/// By which `--only` finds this part.
+/// The name that `--only` matches.
 pub const NAME: &str = "programs";
-/// The tests may have to be built.
+/// Includes the time to build the tests.
 const PATIENCE: Duration = Duration::from_secs(1800);
 const SERVICES: [u32; 4] = [10, 100, 1000, 10_000];
-/// With the most services, beside with the fewest.
+/// The goal for the cost with the most services, relative to the cost with the fewest.
 const FLAT: Bound = Bound::AtMost(1.03);
 const GOALS: [(&str, f64); 3] = [
     ("container to container", 200.0),
@@ -27,15 +27,15 @@ const GOALS: [(&str, f64); 3] = [
     ("new flow, task elsewhere", 300.0),
 ];
 
-/// One measurement, as the loader's test prints it, round by round.
+/// One round's measurement, as the eBPF test prints it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Cost {
-    /// In the tables, beside the one that is called.
+    /// The number of services in the tables, besides the one that receives the packets.
     services: u32,
     program: String,
     packets: String,
     ns: f64,
-    /// None: the machine does not count them, as most virtual ones.
+    /// `None` if the machine has no instruction counter, like most virtual machines.
     instructions: Option<f64>,
 }
 
@@ -43,8 +43,7 @@ pub fn run(smoke: bool) -> Result<Vec<Cost>> {
     measure("figures::what_a_packet_costs", smoke)
 }
 
-/// BPF_PROG_TEST_RUN in a laboratory of the loader's tests: nothing else knows how to fill the tables by hand. One JSON object for
-/// each measurement.
+/// Runs an eBPF test that measures with BPF_PROG_TEST_RUN, because only those tests can fill the tables by hand. The test prints one JSON object per measurement.
 pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
     let mut command = step::cargo(&[
         "test",
@@ -73,7 +72,7 @@ pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
     Ok(costs)
 }
 
-/// Kinds of packets and their programs, in the order in which they came.
+/// Returns the distinct pairs of program and packet kind, in order of first appearance.
 fn kinds(costs: &[Cost]) -> Vec<(&str, &str)> {
     let mut kinds = Vec::new();
     for cost in costs {
@@ -95,13 +94,13 @@ fn values(costs: &[Cost], packets: &str, services: u32) -> Vec<f64> {
     those(costs, packets, services).map(|cost| cost.ns).collect()
 }
 
-/// With the fewest services.
+/// Returns the median instruction count with the fewest services.
 fn instructions(costs: &[Cost], packets: &str) -> Option<Median> {
     let counted = those(costs, packets, SERVICES[0]).filter_map(|cost| cost.instructions);
     median(&counted.collect::<Vec<f64>>())
 }
 
-/// The most services against the fewest, of each round.
+/// Returns the median of the per-round ratios of the cost with the most services to the cost with the fewest.
 fn growth(costs: &[Cost], packets: &str) -> Option<Median> {
     let (few, many) = (
         values(costs, packets, SERVICES[0]),

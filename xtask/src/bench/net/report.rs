@@ -10,18 +10,18 @@ use crate::bench::goal::{Bound, MEDIANS, cell, describe, interval, judged, sprea
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, Summary, median, summarize};
 
-/// One side's work in one round.
+/// The result of one workload on one candidate in one round.
 pub struct Row {
     pub round: u32,
     pub contest: &'static str,
     pub work: &'static str,
     pub side: &'static str,
-    /// The machine's, before it.
+    /// The machine's load average before the measurement.
     pub load: f64,
     pub sample: Sample,
 }
 
-/// A figure of a contest with all that was measured of it.
+/// One metric of a comparison, with its measurements.
 struct Told<'a> {
     contest: &'a Contest,
     work: &'a Work,
@@ -47,7 +47,7 @@ impl Told<'_> {
         format!("{}, {}", self.work.name, self.figure.unit)
     }
 
-    /// Round and value.
+    /// Returns the round and the value of each of the candidate's measurements.
     fn values(&self, side: &str) -> Vec<(u32, f64)> {
         let rows = self
             .rows
@@ -57,7 +57,7 @@ impl Told<'_> {
             .collect()
     }
 
-    /// Exchanges that came to nothing, in all rounds.
+    /// Counts the failed exchanges in all rounds.
     fn failed(&self, side: &str) -> u64 {
         let rows = self
             .rows
@@ -71,7 +71,7 @@ impl Told<'_> {
         median(&values)
     }
 
-    /// Of values of the same round only.
+    /// Returns the median of the per-round ratios.
     fn ratio(&self, side: &str, against: &str) -> Option<Median> {
         let others = self.values(against);
         let ratios: Vec<f64> = self
@@ -157,7 +157,7 @@ fn paragraphs(contests: &[&Contest], measured: &Measured) -> Vec<String> {
     parts.push(MEDIANS.to_string());
     if let Some(load) = measured.load() {
         parts.push(format!(
-            "The machine's load average was {:.1}, at most {:.1}; measuring is 3 to 4 of it.",
+            "The machine's load average was {:.1}, at most {:.1}; the benchmark itself accounts for 3 to 4.",
             load.p50, load.max
         ));
     }
@@ -177,7 +177,7 @@ fn contest_table(contest: &Contest, rows: &[Row]) -> String {
     table(&head, told(contest, rows).iter().map(Told::line))
 }
 
-/// All that was measured.
+/// The results of all parts of the benchmark.
 #[derive(Default)]
 pub struct Measured {
     pub rows: Vec<Row>,
@@ -198,7 +198,7 @@ impl Measured {
     }
 }
 
-/// The report has a plot of the ratios of each contest.
+/// Builds the report, with a plot of the ratios of each comparison.
 pub fn of_all(contests: &[&Contest], measured: &Measured) -> Report {
     let rows = &measured.rows[..];
     let all: Vec<Value> = contests

@@ -10,12 +10,12 @@ use crate::bench::goal::{Bound, describe, interval, judged, verdict};
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 
-/// By which `--only` finds this part.
+/// The name that `--only` matches.
 pub const NAME: &str = "watched, programs";
-/// In ns: 2 % of what the kernel needs at least for a packet from one container to another, 1 us.
+/// In ns. This is 2 % of 1 us, the minimum time that the kernel needs for a packet from one container to another.
 const MOST: Bound = Bound::AtMost(20.0);
 
-/// One measurement of each, one after the other.
+/// A pair of consecutive measurements, without and with a reader.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Cost {
     packets: String,
@@ -27,7 +27,7 @@ pub fn run(smoke: bool) -> Result<Vec<Cost>> {
     measure("figures::what_watching_costs", smoke)
 }
 
-/// Kinds of packets in the order in which they came, with their time unwatched, and what is added to it.
+/// Returns each packet kind in order of appearance, with its time without a reader and the time that a reader adds.
 fn rows(costs: &[Cost]) -> Vec<(&str, Option<Median>, Option<Median>)> {
     let mut names: Vec<&str> = costs.iter().map(|cost| cost.packets.as_str()).collect();
     names.dedup();

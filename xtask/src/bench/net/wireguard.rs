@@ -7,20 +7,20 @@ use skep_tests::{Cluster, Node};
 
 use super::place::{PORT, Testbox, Way, serve};
 
-/// Where the agent has its devices.
+/// The network namespace of the agent's tunnel devices.
 const NAMESPACE: &str = "/run/skep/tunnel.net";
 const OURS: &str = "skep-wg0";
 const PEER: &str = "wg-go";
 const PEER_PORT: u16 = 7999;
 const PEER_ADDRESSES: &str = "10.94.0";
 
-/// By the devices that encrypted networks have.
+/// Returns the path through the devices that Skep's encrypted networks use.
 pub fn ours(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
     let (address, _) = device(cluster.node(2), OURS)?;
     way(cluster, testbox, &address)
 }
 
-/// By wireguard-go, with packets as large.
+/// Returns the path through wireguard-go, with the same MTU.
 pub fn peer(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
     let nodes = [cluster.node(1), cluster.node(2)];
     let keys: Vec<String> = nodes.iter().map(|node| start(node)).collect::<Result<_>>()?;
@@ -44,7 +44,7 @@ pub fn peer(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
     way(cluster, testbox, &format!("{PEER_ADDRESSES}.2"))
 }
 
-/// Makes the device where the agent has its own, with its socket on the node as theirs; answers its public key.
+/// Creates the device in the agent's tunnel namespace, and returns its public key. As with the agent's devices, its socket stays in the node's namespace.
 fn start(node: &Node) -> Result<String> {
     node.exec(&["wireguard-go", PEER])?.ok()?;
     // The daemon exits if its device moves while it starts. It responds to `wg show` only after its start.
@@ -67,7 +67,7 @@ fn know(node: &Node, other: usize, key: &str) -> Result<()> {
     Ok(())
 }
 
-/// From the first node's tunnel to an address of the second's.
+/// Returns the path from the first node's tunnel namespace to an address in the second node's.
 fn way(cluster: &Cluster, testbox: &Testbox, address: &str) -> Result<Way> {
     serve(&*cluster.node(2).space()?, Some(NAMESPACE), testbox, address)?;
     let first = cluster.node(1).space()?.init().pid;
@@ -83,7 +83,7 @@ fn enter(node: &Node, command: &[&str]) -> Result<String> {
     node.exec(&[&nsenter[..], command].concat())?.ok()
 }
 
-/// Address and MTU.
+/// Returns a device's address and MTU.
 fn device(node: &Node, name: &str) -> Result<(String, String)> {
     let told = enter(node, &["ip", "-4", "address", "show", "dev", name])?;
     let after = |word: &str| {

@@ -10,18 +10,16 @@ use skep_tests::{Answered, Session, SessionKind};
 
 use crate::demo::stage::Stage;
 
-/// From one question to the address to the next.
 const QUESTIONS: Duration = Duration::from_millis(5);
 /// The demo ends its sessions long before this time.
 const MAX_LENGTH: Duration = Duration::from_secs(600);
 
-/// One session under way.
 pub struct Running {
     title: &'static str,
     sessions: Sessions,
 }
 
-/// Opens one session; it has begun when this returns.
+/// Opens one session. It is established when this returns.
 pub fn start(
     stage: &Stage<'_>,
     title: &'static str,
@@ -45,12 +43,12 @@ impl Running {
         let session = self.sessions.stop()?.into_iter().next();
         Ok((
             self.title,
-            session.ok_or_else(|| anyhow!("{} told nothing", self.title))?,
+            session.ok_or_else(|| anyhow!("{} reported nothing", self.title))?,
         ))
     }
 }
 
-/// Asks the address by UDP, every few ms.
+/// Starts sending a UDP query to the address every few ms.
 pub fn start_answers(
     stage: &Stage<'_>,
     (address, port): (Ipv4Addr, u16),
@@ -78,13 +76,13 @@ pub fn show(title: &str, session: &Session, tasks: &[TaskContainer], killed_ms: 
         || session.task.clone(),
         |task| format!("{} on node{}", task.short_name(), task.node),
     );
-    // An idle session is one long gap: that it says nothing is its nature.
+    // An idle session sends nothing, so its gap is meaningless.
     let gap = match session.kind {
         SessionKind::Idle => "-".to_string(),
         _ => format!("{:.2} s", session.longest_gap_ms as f64 / 1000.0),
     };
     let outcome = if session.ok {
-        "went on".to_string()
+        "survived".to_string()
     } else {
         let after = session.ended_unix_ms.saturating_sub(killed_ms);
         format!("{} {:.2} s after the kill", session.error, after as f64 / 1000.0)

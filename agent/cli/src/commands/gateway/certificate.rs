@@ -28,11 +28,11 @@ use crate::commands::show::table;
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
-    /// Use a certificate of your own, in place of an older one with this name. None is ordered for the hosts that it covers
+    /// Use your own certificate, replacing any older one with this name. No certificate is ordered for the hosts that it covers
     Set {
         /// Any name, e.g. shop
         name: String,
-        /// The certificate and those that it is signed with, in PEM
+        /// The certificate and its chain, in PEM
         #[arg(long, value_name = "FILE")]
         cert: PathBuf,
         /// Its private key, in PEM and without a password
@@ -41,12 +41,12 @@ pub enum CertificateCommand {
     },
     /// List the certificates, the orders that failed with their reasons, and the hosts that have none
     Ls(Output),
-    /// Remove a certificate. Or forget a failed order: it is tried again at once if it is still wanted
+    /// Remove a certificate, or a failed order. The order is retried immediately if it is still needed
     Rm {
         /// As in the column NAME of 'skep gateway certificate ls'
         name: String,
     },
-    /// Take over the certificates in Traefik's acme.json. They are renewed as if they were ordered here
+    /// Import the certificates in Traefik's acme.json. They are renewed as if Skep had ordered them
     Import {
         #[arg(value_name = "ACME.JSON")]
         file: PathBuf,
@@ -91,7 +91,7 @@ fn has_expired(certificate: &Certificate) -> bool {
     certificate.not_after <= Timestamp::now().as_second()
 }
 
-/// Stores the certificate, and then removes those that it replaces. Gateways hear of both in this order, so none is ever without one.
+/// Stores the certificate, and then removes those that it replaces. Gateways see the changes in this order, so they always have a certificate.
 async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     let before = secrets(name, &[CERTIFICATE]).await?;
     let secret = stored_as("gateway", name, pem.as_bytes());
@@ -111,7 +111,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Secrets that have one of the labels with this value: their names and ids.
+/// Maps name to id for the secrets in which one of `labels` has this value.
 async fn secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
     let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
     let has = |secret: &Secret| {
@@ -174,7 +174,7 @@ struct Resolver {
     certificates: Option<Vec<Kept>>,
 }
 
-/// Certificate and key are the base64 of PEM.
+/// Certificate and key are base64-encoded PEM.
 #[derive(Debug, Deserialize)]
 struct Kept {
     certificate: String,
@@ -198,7 +198,7 @@ fn kept(text: &str) -> anyhow::Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// One that cannot be used keeps no other back.
+/// An unusable certificate does not stop the import of the others.
 async fn import(file: &Path) -> anyhow::Result<()> {
     let kept = kept(&read(file)?).with_context(|| file.display().to_string())?;
     let mut failed = 0;

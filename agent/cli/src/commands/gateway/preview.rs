@@ -13,7 +13,7 @@ use super::routes::Page;
 
 pub const CONSTRAINT: &str = "skep.gateway.constraint";
 
-/// Adds the settings of a new gateway to those that the user gave.
+/// Validates the user's settings, and adds the defaults of a new gateway.
 ///
 /// # Errors
 /// A setting is unknown or invalid.
@@ -28,10 +28,10 @@ pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stacks with several Traefiks say by a label which one serves a service. Serving all of them could make something public.
+/// Swarms with several Traefik instances use a label to select the one that serves a service. Serving all of these services could expose a private one.
 ///
 /// # Errors
-/// Nobody said which services are meant.
+/// Services have different values of that label, and no constraint is set.
 pub fn check_constraint(settings: &Labels, page: &Page) -> anyhow::Result<()> {
     let is_chosen = |labels: &Labels| labels.contains_key(CONSTRAINT);
     let services = page.feed.services.iter();
@@ -54,7 +54,7 @@ pub fn reports(mut page: Page, settings: &Labels) -> (Report, Report) {
     (now.map(|table| table.report()).unwrap_or_default(), after)
 }
 
-/// Where Traefik's own settings may have made a difference.
+/// Warnings about routes that Traefik's static configuration may have treated differently.
 pub fn remarks(report: &Report) -> Vec<String> {
     let is_plain = |row: &&Row| row.is_there() && row.entry_points.is_empty() && !row.tls;
     let plain: BTreeSet<&str> = report

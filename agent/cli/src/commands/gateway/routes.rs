@@ -24,7 +24,7 @@ use skep_orchestrator::gateway::STRICT;
 use super::service::{known, update};
 use crate::commands::show::table;
 
-/// Labels of the gateway's service that are middlewares.
+/// Prefix of the gateway service's labels that define shared middlewares.
 const SHARED: &str = "skep.http.middlewares.";
 
 #[derive(Debug, Args)]
@@ -71,7 +71,7 @@ impl Page {
     }
 }
 
-/// While the gateway is off, the page has the settings that `skep gateway on` would use.
+/// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on` would use.
 pub async fn page() -> anyhow::Result<Page> {
     let mut page: Page = skep_client::get("/skep/gateway").await?;
     if !page.is_on && page.saved_spec.is_none() {
@@ -142,7 +142,7 @@ pub fn shown(report: &Report) -> String {
     }
 }
 
-/// What would become of a request.
+/// Prints how a request would be routed.
 pub async fn test(asked: &Try) -> anyhow::Result<()> {
     let page = page().await?;
     let table = Table::new(&page.feed, None);

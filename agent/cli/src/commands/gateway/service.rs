@@ -13,7 +13,7 @@ pub async fn known() -> anyhow::Result<Option<Value>> {
 }
 
 /// # Errors
-/// Somebody else changed the service meanwhile, or the manager refuses.
+/// The service was changed concurrently, or the manager rejects the update.
 pub async fn update(service: &Value, spec: &Value) -> anyhow::Result<()> {
     let (id, version) = (text(&service["ID"]), &service["Version"]["Index"]);
     let path = format!("/services/{id}/update?version={version}");

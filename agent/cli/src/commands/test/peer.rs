@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub const PLAIN: &str = "skep-test-plain";
 pub const ENCRYPTED: &str = "skep-test-encrypted";
 pub const PORT: u16 = 80;
-/// So long the names of all containers are waited for.
+/// How long to wait until DNS returns all containers.
 const NAMES: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(250);
 /// A task's name resolves before its program listens, so failed connections are retried for this long.
@@ -28,15 +28,15 @@ const RETRY_PERIOD: Duration = Duration::from_secs(8);
 /// The published port belongs to the other test service, whose tasks may start later.
 const EGRESS_PERIOD: Duration = Duration::from_secs(16);
 const TRY: Duration = Duration::from_secs(2);
-/// After the address, so that an answer takes packets of full size.
+/// Padding after the address, so that a response needs full-size packets.
 const FILLING: usize = 16 << 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Peer {
-    /// The service whose containers are asked
+    /// The service whose containers to connect to
     #[arg(long)]
     service: String,
-    /// How many nodes have one
+    /// The number of containers to expect
     #[arg(long)]
     count: usize,
     /// A published port as NODE=ADDRESS. The first one on another node is the target of the egress test
@@ -50,14 +50,14 @@ pub struct Peer {
 /// Environment variable with the name of the container's node.
 pub const NODE: &str = "SKEP_TEST_NODE";
 
-/// What one container found.
+/// The results of one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     pub service: String,
     pub node: String,
-    /// The other containers' addresses, by DNS, each with the error of a connection; empty: it answered.
+    /// Maps each container address from DNS to the connection's error. The error is empty on success.
     pub tasks: BTreeMap<String, String>,
-    /// Errors of connections to the virtual IP, one for each that was tried.
+    /// The error of each connection to the virtual IP. It is empty on success.
     pub vip: Vec<String>,
     /// The targets outside of this node, each with the error of a connection. The error is empty on success.
     pub egress: BTreeMap<String, String>,
@@ -70,10 +70,10 @@ pub struct Source {
     pub seen: IpAddr,
 }
 
-/// Runs until it is told to stop.
+/// Runs until SIGTERM.
 ///
 /// # Errors
-/// When it cannot serve.
+/// The listener cannot be set up.
 pub async fn run(peer: Peer) -> anyhow::Result<()> {
     let mut stop = signal(SignalKind::terminate())?;
     // The first address accepts both families. The second is for kernels without IPv6.
@@ -101,7 +101,7 @@ async fn answer(mut stream: TcpStream) {
     // This fails only if the client has reset the connection.
     let Ok(client) = stream.peer_addr() else { return };
     let text = format!("{}\n{}", client.ip().to_canonical(), ".".repeat(FILLING));
-    // Who asked finds out what it did not get.
+    // Errors are ignored, because the client detects an incomplete response.
     drop(stream.write_all(text.as_bytes()).await);
     drop(stream.shutdown().await);
 }
@@ -153,7 +153,7 @@ async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
 async fn resolve(name: &str) -> Vec<SocketAddr> {
     match timeout(TRY, lookup_host((name, PORT))).await {
         Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),
-        // It is asked again, and missing in the end.
+        // The caller retries, and finally reports the missing addresses.
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }

@@ -8,7 +8,7 @@ use skep_network::core::paths::is_public;
 
 use super::peer::{ENCRYPTED, Found, PLAIN, Source};
 
-/// All that the test found. Nodes by host name.
+/// All results of the test. Nodes are identified by host name.
 #[derive(Debug, Default)]
 pub struct Results {
     pub nodes: Vec<String>,
@@ -20,16 +20,16 @@ pub struct Results {
     pub entries: Vec<Entry>,
     /// Whether the user has named a server outside of the swarm.
     pub has_egress_target: bool,
-    /// What the managers know to be wrong with each node.
+    /// The problems that each node has reported to the managers.
     pub notes: BTreeMap<String, String>,
 }
 
-/// What came of connections to the published port of one node.
+/// The results of the connections to one node's published port.
 #[derive(Debug)]
 pub struct Entry {
     pub node: String,
     pub address: String,
-    /// One for each connection; empty: it was answered.
+    /// One for each connection, and empty on success.
     pub errors: Vec<String>,
     pub client: ClientAddress,
 }
@@ -43,7 +43,7 @@ pub enum ClientAddress {
 }
 
 impl ClientAddress {
-    /// Judges a connection from the node that advertises `own` to the node that advertises `entry`.
+    /// Classifies a connection from the node that advertises `own` to the node that advertises `entry`.
     pub fn of(source: Source, own: IpAddr, entry: IpAddr) -> Self {
         let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
         if entry == own {
@@ -59,7 +59,7 @@ impl ClientAddress {
     }
 }
 
-/// What is said of a way between two nodes.
+/// Describes the kind of network that a test service uses.
 fn way(service: &str) -> &'static str {
     if service == PLAIN {
         "an overlay network"
@@ -75,7 +75,7 @@ impl Results {
             .find(|found| found.node == node && found.service == service)
     }
 
-    /// The nodes whose containers answered this node's.
+    /// The nodes whose containers responded to this one.
     fn reached(&self, found: &Found) -> BTreeSet<&str> {
         let answered = found.tasks.iter().filter(|(_, error)| error.is_empty());
         answered
@@ -133,7 +133,7 @@ impl Results {
             .iter()
             .filter(|other| !reached.contains(other.as_str()))
         {
-            // One without a container has a line of its own.
+            // A node without a container is reported separately.
             if self.found(other, &found.service).is_some() {
                 let error = named
                     .get(other.as_str())
@@ -226,7 +226,7 @@ impl Results {
     }
 }
 
-/// What the hosts know of it, and where to go on.
+/// Formats the hosts' own diagnoses, and what to do next.
 fn reasons(notes: &BTreeMap<String, String>) -> String {
     if notes.is_empty() {
         return "the hosts' own tests of the network find nothing wrong: run sudo skep doctor on each host that is named above"

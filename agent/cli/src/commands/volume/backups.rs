@@ -1,4 +1,4 @@
-//! `skep volume backup`, `backups`, `restore` and `test`. Chooses the backup for a time, and says what a restore will do.
+//! `skep volume backup`, `backups`, `restore` and `test`. Selects the backup for a given time, and describes what a restore will do.
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
@@ -105,8 +105,7 @@ pub fn with_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a
     Ok(first)
 }
 
-/// The backups of the volume with this id, oldest first. Another swarm's count only from before this swarm saved the volume, so a
-/// restore drill's do not. Backups from the future never count.
+/// The backups of the volume with this id, oldest first. Another swarm's backups count only if they predate this swarm's first backup of the volume, which excludes those of a restore drill. Backups with a future timestamp never count.
 pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
     let mut own: Vec<&Backup> = oldest_first
@@ -135,7 +134,7 @@ pub fn show(backup: &Backup, own_swarm: &str) {
     );
 }
 
-/// Finds and shows the backup. The site keeps only the volumes that the backup has.
+/// Finds and prints the backup. The returned location keeps only the volumes that the backup contains.
 async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> {
     let at = choice
         .at
@@ -169,7 +168,7 @@ async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> 
     ))
 }
 
-/// The last backup up to a time, because people give the time at which the data was still good. If all are newer, the first one.
+/// The last backup up to `at`, because users give the time at which the data was still good. If all backups are newer, the oldest one.
 fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     let before = oldest_first
         .iter()
@@ -198,7 +197,7 @@ pub fn local(nanos: i64) -> String {
         .to_string()
 }
 
-/// Finds and shows the copy's recovery point for `--at`.
+/// Finds and prints the standby's recovery point for `--at`.
 async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Site, Origin)>> {
     let Some(text) = &choice.at else { return Ok(None) };
     let (at, mut site) = (parse_time(text, &TimeZone::system())?, which.site().await?);
@@ -229,7 +228,7 @@ async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<O
     ))
 }
 
-/// A time in the future would choose the newest data, which has the very mistake that the user wants to undo.
+/// Rejects a time in the future. It would select the newest data, which contains the very mistake that the user wants to undo.
 fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
     // A date alone stands for the end of its day, so today's date is allowed.
     let slack = if text.contains(':') { 60 } else { 24 * 3600 };

@@ -1,5 +1,4 @@
-//! Starts a backup, a restore or the like, and follows its progress. Also `skep volume jobs`. The managers store each job, so it goes on
-//! when the command ends.
+//! Starts a volume job, such as a backup or a restore, and follows its progress. Also implements `skep volume jobs`. The managers store each job, so it continues when the command exits.
 
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ pub async fn all() -> anyhow::Result<Vec<JobRow>> {
     request(Request::Jobs).await
 }
 
-/// Where a restore or a test takes its data from: a backup's id, or a copy.
+/// The source of the data for a restore or a test: a backup's id, or a standby's recovery point.
 #[derive(Clone, Default)]
 pub struct Origin {
     pub backup: String,
@@ -37,7 +36,7 @@ pub struct Origin {
     pub recovery_point: Option<RecoveryPoint>,
 }
 
-/// Starts a job on the site's volumes, or on the repository if there is no site. An earlier job on these volumes ends first.
+/// Starts a job on the volumes of `site`, or on the repository if that is `None`. Waits for a running backup of these volumes first, unless `detach` is set.
 pub async fn run(
     kind: VolumeJobKind,
     site: Option<&Site>,
@@ -83,7 +82,7 @@ pub async fn run(
                 say_error!("waiting for a backup that is under way");
                 follow(&row.id).await?;
             }
-            // That job may have ended just now.
+            // The conflicting job may have just ended, so retry once.
             None if !std::mem::replace(&mut has_failed, true)
                 && refusal.to_string().contains("skep volume jobs") => {}
             _ => return Err(refusal),
@@ -177,7 +176,7 @@ pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     rows.retain(|row| {
         row.is_open && volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume))
     });
-    // Waiting jobs go first. Otherwise one of them would begin when the job before it is cancelled.
+    // Cancel waiting jobs first. Otherwise one of them would start when the job before it is cancelled.
     for row in rows.iter().rev() {
         request::<()>(Request::Cancel(row.id.clone())).await?;
         say!("cancelled: the {} of {}", row.kind, subject(row));

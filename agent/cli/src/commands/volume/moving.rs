@@ -1,5 +1,4 @@
-//! `skep volume move`, `moves` and `cancel`. Shows what a move will do and asks, then follows its progress. The managers drive the
-//! move, so it goes on when this command ends.
+//! `skep volume move`, `moves` and `cancel`. Shows what a move will do, asks for confirmation, and then follows its progress. The managers drive the move, so it continues when this command exits.
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ pub struct MoveOptions {
     /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, everything on --from moves
     #[arg(required_unless_present = "from")]
     volume: Option<String>,
-    /// The node that gets the data [default: the suitable node with the most room]
+    /// The node that gets the data [default: the suitable node with the most free disk space]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// The node that has the data; needed for a volume if several nodes have one of that name
@@ -150,7 +149,7 @@ pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     let mut rows = all().await?;
     rows.retain(|row| volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume)));
     rows.retain(|row| !matches!(row.phase.as_str(), "moved" | "failed"));
-    // Waiting moves go first. Otherwise one of them would begin when the move before it is cancelled.
+    // Cancel waiting moves first. Otherwise one of them would start when the move before it is cancelled.
     rows.sort_by_key(|row| row.phase != "waiting");
     for row in &rows {
         skep_client::delete::<IgnoredAny>(&format!("/skep/moves/{}", row.id)).await?;

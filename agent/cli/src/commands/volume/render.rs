@@ -1,4 +1,4 @@
-//! The texts of `skep volume move` and `skep volume moves`, and the estimate of how long a move takes.
+//! Formats the output of `skep volume move` and `skep volume moves`, and estimates how long a move takes.
 
 use skep_api::{MoveRow, Proposal, Proposed};
 

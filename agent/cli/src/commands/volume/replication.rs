@@ -18,14 +18,13 @@ use crate::commands::stats::bytes;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
-    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrules this
+    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrides this
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     every: Option<i64>,
-    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label
-    /// skep.volume.replication-nodes overrules this
+    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label skep.volume.replication-nodes overrides this
     #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
     nodes: Option<String>,
-    /// End the copies and remove them, except for services with the label skep.volume.replication or skep.volume.failover
+    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or skep.volume.failover
     #[arg(long, conflicts_with = "every")]
     off: bool,
     /// Do not ask before copies are removed
@@ -56,7 +55,7 @@ pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T>
 }
 
 pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
-    // The constraints come first, so that no data goes to another node in between.
+    // Set the constraints first, so that no data goes to an excluded node in between.
     if let Some(nodes) = &options.nodes {
         request::<()>(Request::SetNodes(nodes.clone())).await?;
     }
@@ -111,7 +110,7 @@ pub fn since(at: i64) -> String {
     age(Timestamp::now().as_second() - at / SECOND)
 }
 
-/// Names the real interval if it is clearly longer than the wanted one. Times are in seconds.
+/// Describes the actual interval if it is clearly longer than the configured one. Times are in seconds.
 pub fn slowness(every: i64, real: i64) -> Option<String> {
     (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", age(real)))
 }

@@ -1,5 +1,5 @@
 //! `skep volume repository` and `skep volume password`: where backups go, and the password that opens them without the swarm.
-//! No secret is an option, because other users can read a command line.
+//! Secrets are never command-line options, because other users can read a command line.
 
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ pub struct RepositoryOptions {
     /// A file with the root certificates for the S3 server, in place of each node's own
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     ca_file: Option<PathBuf>,
-    /// A file with the repository's password [default: a random password for a new repository, and a question for an existing one]
+    /// A file with the repository's password [default: a random password for a new repository, and a prompt for an existing one]
     #[arg(long, value_name = "FILE", requires = "location")]
     password_file: Option<PathBuf>,
     /// When backups are made: a schedule as in the label skep.cron.schedule, or off [default: 0 3 * * *]
@@ -47,7 +47,7 @@ pub struct RepositoryOptions {
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
     let before: Option<RepositoryInfo> = request(Request::Repository).await?;
-    // The swarm may hold the only key to the present backups.
+    // The swarm may hold the only key to the current backups.
     let may_leave = before
         .as_ref()
         .is_none_or(|repository| repository.is_password_confirmed);
@@ -181,7 +181,7 @@ fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
     Ok(password)
 }
 
-/// Makes a password of 128 random bits, and shows it before it is used.
+/// Generates a password of 128 random bits, and prints it before it is used.
 fn new_password() -> String {
     let password = rand::random::<[u32; 4]>()
         .map(|part| format!("{part:08x}"))

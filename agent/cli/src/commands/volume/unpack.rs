@@ -1,4 +1,4 @@
-//! `skep volume unpack`: gets the data out of a copy on this host, without a swarm and without an agent.
+//! `skep volume unpack`: extracts the data from a standby copy on this host, without a swarm and without an agent.
 
 use std::fs;
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
     fs::create_dir(&target).with_context(|| format!("create {}", target.display()))?;
     let (target, mut folders) = (target.canonicalize()?, Vec::new());
     for name in names {
-        // Creating the folder also fails for the names `.` and `..`.
+        // Creating the directory also fails for the names `.` and `..`.
         let folder = target.join(name.trim_start_matches('/').replace('/', "-"));
         fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         folders.push(folder);

@@ -12,25 +12,25 @@ pub struct NodeContext {
     pub node_id: String,
     pub os: String,
     pub architecture: String,
-    /// The Engine speaks version 1.x of its API.
+    /// The Engine's API version (1.x).
     pub api_minor: usize,
     pub sockets: Sockets,
     /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
     pub etc_files: Vec<Placed>,
     /// The task's secrets and configs.
     pub files: Vec<Placed>,
-    /// Engine network of each of the task's networks, in the task's order; none is the Engine's own bridge.
+    /// The Engine network for each of the task's networks, in the task's order. Empty means the Engine's default bridge.
     pub networks: Vec<(String, Option<NetworkAttachment>)>,
 }
 
-/// Why no container can be made of a task. The task is REJECTED with this text.
+/// Why a task's container cannot be created. The task is REJECTED with this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CreationError {
     #[error(transparent)]
     Template(#[from] ExpandError),
     #[error("{0}")]
     Mount(String),
-    /// An older Engine would leave it out without a word.
+    /// An older Engine would silently ignore the option.
     #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
     Engine {
         option: &'static str,

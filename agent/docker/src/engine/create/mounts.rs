@@ -73,8 +73,7 @@ fn mount(wanted: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Res
     })
 }
 
-/// Fails if no node could make the mount, in the Engine's words: moby
-/// daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
+/// Fails if the mount is invalid on any node. Uses the Engine's error texts: moby daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
 pub fn check(mount: &MountSpec) -> Result<(), CreationError> {
     let MountSpec { source, target, .. } = mount;
     let wrong = |text: String| Err(CreationError::Mount(text));
@@ -109,7 +108,7 @@ pub fn check(mount: &MountSpec) -> Result<(), CreationError> {
     }
 }
 
-/// Options of another kind of mount than `kind`.
+/// Finds options that belong to a mount type other than `kind`.
 fn foreign_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str> {
     let options = [
         (MountKind::Bind, !is_empty(&mount.bind), "BindOptions"),

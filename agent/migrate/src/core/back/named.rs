@@ -1,5 +1,4 @@
-//! A swarm's services, networks, secrets and configs in a form that means the same in Skep and in Docker. Objects refer to each other
-//! by name, and what the swarm has chosen (ports, subnets) is written out.
+//! Normalizes a swarm's services, networks, secrets and configs, so that Skep's and Docker's can be compared. Objects refer to each other by name, and allocated values (ports, subnets) are explicit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +20,7 @@ pub struct Named {
     pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
 }
 
-/// Something that a service uses, by name.
+/// A network, secret or config that a service uses, identified by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Network(String),
@@ -54,7 +53,7 @@ impl Named {
         named
     }
 
-    /// What the service uses. A port in the routing mesh uses the ingress network.
+    /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress network.
     pub fn parts(&self, spec: &ServiceSpec) -> BTreeSet<Part> {
         let networks = spec.task.networks.iter().map(|asked| &asked.target);
         let ingress = self.networks.iter().filter(|(_, network)| {
@@ -90,7 +89,7 @@ fn service(state: &ClusterState, service: &Service) -> ServiceSpec {
     }
     container.isolation = "default".to_string();
     spec.task.runtime = "container".to_string();
-    // The counter says only how often somebody has forced an update on this side.
+    // The counter only records how often an update was forced in this swarm, so it is not comparable.
     spec.task.force_update = 0;
     spec
 }
@@ -116,8 +115,7 @@ fn network(network: &Network) -> Network {
     }
 }
 
-/// A network never changes, so the same id is enough. Docker chooses the subnets of a network that asks for none, and forgets reserved
-/// addresses.
+/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the comparison allows for two things: Docker allocates subnets to a network that specifies none, and it forgets reserved addresses.
 pub fn is_same_network(wanted: &Network, own: &Network) -> bool {
     let settings = |network: &Network| NetworkSpec {
         ipam: None,
@@ -134,7 +132,7 @@ pub fn is_same_network(wanted: &Network, own: &Network) -> bool {
     wanted.id == own.id || (settings(wanted) == settings(own) && has_subnets)
 }
 
-/// `spec` with all defaults written out. No update can remove a registry login, so a login counts only if `wanted` has one.
+/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept only if `wanted` has one.
 pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);
@@ -145,7 +143,7 @@ pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// `spec` with a constraint that lets no task start.
+/// Returns `spec` with a constraint that prevents all tasks from starting.
 pub fn held(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     let constraints = &mut spec.task.placement.get_or_insert_default().constraints;
@@ -155,7 +153,7 @@ pub fn held(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// `spec` without tasks. It also gives up its ports, networks, secrets and configs, so that these can be replaced.
+/// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs, so that these can be replaced.
 pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = held(spec);
     if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {

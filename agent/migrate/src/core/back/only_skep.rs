@@ -1,4 +1,4 @@
-//! Names what cannot go back to Docker Swarm because only Skep has it, such as the gateway, ingress addresses and `skep.*` labels.
+//! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway, floating IPs and `skep.*` labels.
 
 use skep_model::*;
 use skep_orchestrator::backup::KEY_SECRET;
@@ -11,7 +11,7 @@ use super::scope::Scope;
 use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
-/// Labels of services that get a note of their own.
+/// The service labels that get a separate note.
 const NAMED_ELSEWHERE: [&str; 4] = [
     allow::LABEL,
     allow::KEEP_LABEL,
@@ -23,12 +23,12 @@ pub fn is_label(key: &str) -> bool {
     key.starts_with("skep.")
 }
 
-/// Whether nodes build the service's image themselves.
+/// Whether this is one of Skep's own services, whose image the nodes build themselves.
 pub fn is_service(spec: &ServiceSpec) -> bool {
     spec.task.container.image.starts_with("skep-own:")
 }
 
-/// Whether Skep keeps the secret or config for itself.
+/// Whether the secret or config is internal to Skep.
 pub fn is_payload(spec: &PayloadSpec) -> bool {
     let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
     spec.name == KEY_SECRET || spec.name == ui::SECRET || spec.labels.keys().any(is_marked)
@@ -130,7 +130,7 @@ fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
 fn settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
     for key in cluster.spec.labels.keys().filter(|key| is_label(key)) {
         let (kind, text) = match key.as_str() {
-            // Each service with a limit has a note.
+            // Each service with an allow list already has its own note.
             allow::LABEL => continue,
             encryption::LABEL => (
                 Loss::Protection,
@@ -164,7 +164,7 @@ fn engine_version(node: &Node) -> Option<u32> {
         .ok()
 }
 
-/// The task's options that older Engines drop without a word, each with the first Engine that has it (moby's API changelog).
+/// Returns the task's options that older Engines silently drop, each with the first Engine version that supports it (moby's API changelog).
 fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
     let container = &task.container;
     let security = container.privileges.as_ref();

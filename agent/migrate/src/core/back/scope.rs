@@ -1,4 +1,4 @@
-//! Says which part of a swarm goes back to Docker: everything, or some stacks and nodes.
+//! Defines which part of a swarm is migrated back to Docker: everything, or some stacks and nodes.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use skep_orchestrator::state::ClusterState;
 
 use super::named::stack_of;
 
-/// What goes back.
+/// The objects to migrate back.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     pub services: Services,
-    /// Whether objects in the scope that only Docker has are removed. Objects that could not move to Skep always stay.
+    /// Whether to remove objects in the scope that only Docker has. Objects that could not be migrated to Skep are always kept.
     pub removes: bool,
-    /// The ids of Skep's nodes whose labels and availability go back. Roles never go back.
+    /// The ids of the Skep nodes whose labels and availability are copied back. Roles are never copied.
     pub nodes: BTreeSet<String>,
-    /// Whether the swarm's settings and its ingress network go back.
+    /// Whether the swarm's settings and its ingress network are copied back.
     pub settings: bool,
-    /// Set if Docker's tasks were cut off. Docker does not replace such tasks unless their restart condition is `any`.
+    /// Whether Docker's tasks were interrupted. Docker does not replace such tasks unless their restart condition is `any`.
     pub after_restart: bool,
 }
 
@@ -26,7 +26,7 @@ pub enum Services {
     /// All services, networks, secrets and configs.
     #[default]
     All,
-    /// These stacks and these single services, by name, with the networks, secrets and configs that they use.
+    /// Only the named stacks and services, with the networks, secrets and configs that they use.
     Only {
         stacks: BTreeSet<String>,
         services: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! The steps that write Skep's state into a Docker swarm, their order, and the text that users see before they agree.
+//! The steps that write Skep's state into a Docker swarm, their order, and the summary that users confirm.
 
 use std::fmt;
 
@@ -7,12 +7,11 @@ use skep_model::*;
 
 use crate::core::notes::{Notes, lines};
 
-/// One change of the Docker swarm. The specs of services name their networks, secrets and configs, and have no ids for them.
-/// There is no `Debug`, because the specs contain secrets and registry logins.
+/// One change to the Docker swarm. Service specs refer to networks, secrets and configs by name, not by id. The type has no `Debug`, because the specs contain secrets and registry logins.
 #[derive(Clone)]
 pub enum Step {
     RemoveService(String),
-    /// Gives the service this spec, which has no tasks and uses nothing, and waits until its tasks have ended.
+    /// Updates the service to this spec, which has no tasks or dependencies, and waits until its tasks have stopped.
     StopService(ServiceSpec),
     RemovePayload(PayloadKind, String),
     RemoveNetwork(String),
@@ -22,7 +21,7 @@ pub enum Step {
     UpdateSwarm(ClusterSpec),
     UpdateService {
         spec: ServiceSpec,
-        /// A [`Step::StopService`] comes before this step.
+        /// Whether a [`Step::StopService`] precedes this step.
         was_stopped: bool,
     },
     CreateService(ServiceSpec),
@@ -35,9 +34,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Outdated services stop before a drained node takes tasks again. Names, ports and subnets become free before other objects take
-    /// them. Nodes come before the updates of services: Docker never schedules a task that was pending during an update of its service
-    /// (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
+    /// Returns the sort key for execution. Outdated services stop before a drained node accepts tasks again. Names, ports and subnets are released before other objects take them. Nodes are updated before services, because Docker never schedules a task that was pending during an update of its service (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
     pub(super) fn rank(&self) -> u8 {
         match self {
             Step::RemoveService(_) | Step::StopService(_) => 0,
@@ -69,13 +66,13 @@ impl fmt::Display for Step {
 
 #[derive(Clone, Default)]
 pub struct Difference {
-    /// In the order in which they must be carried out.
+    /// The steps, in execution order.
     pub steps: Vec<Step>,
     pub notes: Notes,
 }
 
 impl Difference {
-    /// What the steps do and what is lost, for users. Contains no data of secrets.
+    /// Describes for users what the steps do and what is lost. The text contains no secret data.
     pub fn text(&self) -> String {
         let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
         let mut text = match steps.is_empty() {
@@ -111,7 +108,7 @@ pub fn network_body(spec: &NetworkSpec) -> Value {
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
     });
-    // Docker refuses settings of addresses beside a configuration network.
+    // Docker rejects IPAM settings in combination with a config-only network.
     if !spec.config_from.network.is_empty() {
         body["ConfigFrom"] = json!({"Network": spec.config_from.network});
     } else if let Some(ipam) = &spec.ipam {

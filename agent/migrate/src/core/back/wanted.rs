@@ -1,5 +1,4 @@
-//! Chooses which of Skep's objects go back to Docker, and adapts them. For example, Docker keeps a task with its volume only through a
-//! constraint, and lets only one service publish a port.
+//! Selects the Skep objects to migrate back, and adapts them to Docker. For example, Docker needs a constraint to keep a task with its volume, and lets only one service publish a given port.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +20,14 @@ use crate::core::translate::node_named;
 #[derive(Default)]
 pub struct Wanted {
     pub objects: Named,
-    /// The services that Docker would start although they have nothing to do now, each with the reason.
+    /// The services that should not run now but that Docker would start, each with the reason.
     pub resting: BTreeMap<String, &'static str>,
-    /// The services that run, and whose tasks Docker does not replace after they have been stopped.
+    /// The running services whose tasks Docker would not replace once they have been stopped.
     pub fragile: BTreeSet<String>,
 }
 
 impl Wanted {
-    /// `has` is what the Docker swarm has now.
+    /// `has` is the current state of the Docker swarm.
     pub fn new(
         skep: &ClusterState,
         docker: &OldSwarm,
@@ -87,7 +86,7 @@ impl Wanted {
         }
     }
 
-    /// Services on different ingress addresses can publish the same port. The service without such an address keeps the port.
+    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The service without a floating IP keeps it.
     fn free_ports(&mut self, notes: &mut Notes) {
         let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
         specs.sort_by_key(|spec| spec.labels.contains_key(ingress::ADDRESS_LABEL));
@@ -116,7 +115,7 @@ impl Wanted {
         }
     }
 
-    /// Both swarms choose subnets from the same pool. Docker accepts a network with a subnet that is taken, but never starts its tasks.
+    /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts a network whose subnet is taken, but never starts its tasks.
     fn free_subnets(&mut self, has: &Named, scope: &Scope, notes: &mut Notes) {
         let subnets = |network: &Network| -> Vec<IpNet> {
             let configs = network
@@ -147,7 +146,7 @@ impl Wanted {
     }
 }
 
-/// Docker's node for the same host. A host that has joined again has a new id.
+/// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as well.
 pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
     let same = docker.nodes.iter().find(|own| own.id == node.id);
     let named = node_named(docker, node_name(node));
@@ -169,7 +168,7 @@ fn rename_nodes(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
     }
 }
 
-/// Adds constraints that keep the service away from all hosts without its data.
+/// Adds constraints that restrict the service to the hosts that have its data.
 fn keep_with_data(
     skep: &ClusterState,
     docker: &OldSwarm,

@@ -18,7 +18,7 @@ const NETWORK: &[Setting] = &[
     ("/Internal", "internal", unless_zero),
     ("/Attachable", "attachable", unless_zero),
 ];
-/// What the API shows of a network and nobody has asked for.
+/// The network fields that the API reports as state, and that the user did not set.
 const NETWORK_STATE: [&str; 7] = [
     "/Name",
     "/Id",
@@ -52,7 +52,7 @@ impl<'a> Declared<'a> {
         }
     }
 
-    /// The sections, and what they cannot express.
+    /// Returns the sections, and notes on the settings that they cannot express.
     pub fn finish(self) -> (Value, BTreeSet<String>) {
         (self.sections, self.notes)
     }
@@ -103,7 +103,7 @@ impl<'a> Declared<'a> {
         self.declare("volumes", name, translate(options, VOLUME))
     }
 
-    /// Finds a key that is free or has the same definition. Adds `name` if the CLI would derive another name from that key.
+    /// Stores the definition under a key that is unused or already has the same definition, and returns the key. Adds a `name` field if the CLI would derive a different name from that key.
     fn declare(&mut self, section: &str, name: &str, definition: Value) -> String {
         let is_external = definition["external"] == true;
         let short = self.unscoped(name).filter(|_| !is_external).unwrap_or(name);
@@ -129,7 +129,7 @@ impl<'a> Declared<'a> {
     }
 }
 
-/// A subnet's first address is its gateway by default. Another gateway remains in `config`.
+/// Converts an IPAM config. The default gateway (the subnet's first address) is dropped. Any other gateway stays in `config`, so that it is reported.
 fn subnet(config: &mut Value) -> Value {
     let number = |address: &str| match address.parse::<IpAddr>().ok()? {
         IpAddr::V4(address) => Some(u128::from(address.to_bits())),

@@ -1,5 +1,4 @@
-//! One service of a stack file, made from the service's spec. A setting that a stack file has under another name is a line in the
-//! tables here.
+//! Converts a service's spec into its entry in a stack file. Settings that only need renaming are listed in the tables below.
 
 use serde_json::{Map, Value, json};
 
@@ -8,7 +7,7 @@ use super::values::{
     Setting, cpus, duration, items, put, same, size, take, take_key, text, translate, unless_zero,
 };
 
-/// The label in which the CLI records the image as the stack file has it.
+/// The label in which the CLI records the image as written in the stack file.
 const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// `OomScoreAdj` is missing on purpose: the CLI accepts `oom_score_adj` in a stack file, and ignores it.
@@ -43,7 +42,7 @@ const CONTAINER: &[Setting] = &[
     ),
 ];
 
-/// From `TaskTemplate` to `deploy`.
+/// The settings that map from `TaskTemplate` to `deploy`.
 const TASK: &[Setting] = &[
     ("/Resources/Limits/NanoCPUs", "resources/limits/cpus", cpus),
     ("/Resources/Limits/MemoryBytes", "resources/limits/memory", size),
@@ -114,7 +113,7 @@ const FILE: &[Setting] = &[
     ("/File/Mode", "mode", same),
 ];
 
-/// What the CLI or the swarm sets again at each deployment.
+/// The fields that the CLI or the swarm sets on every deployment, so they are not exported.
 const SET_AGAIN: [&str; 5] = [
     "/Name",
     "/TaskTemplate/ForceUpdate",
@@ -123,8 +122,7 @@ const SET_AGAIN: [&str; 5] = [
     "/TaskTemplate/ContainerSpec/Isolation",
 ];
 
-/// Takes out of `spec` what a stack file can express. `key` is the service's name in the file. Also returns notes on what a
-/// deployment of the file would change.
+/// Moves the settings that a stack file can express out of `spec`, and returns them with notes on what deploying the file would change. `key` is the service's name in the file.
 pub fn write(key: &str, spec: &mut Value, declared: &mut Declared) -> (Value, Vec<String>) {
     let mut notes = Vec::new();
     take_key(&mut spec["Labels"], STACK_LABEL);
@@ -156,7 +154,7 @@ pub fn write(key: &str, spec: &mut Value, declared: &mut Declared) -> (Value, Ve
     (service, notes)
 }
 
-/// The image that runs, with its digest. Leaves out the tag `latest` if the CLI added it.
+/// Returns the running image, with its digest. Omits the tag `latest` if the CLI added it.
 fn image(running: Value, asked: Value) -> Value {
     if text(&running).strip_suffix(":latest") == Some(text(&asked)) {
         asked
@@ -227,7 +225,7 @@ fn ulimits(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     Value::Object(list.iter().map(entry).collect())
 }
 
-/// From `IP name alias` to `name alias:IP`.
+/// Converts entries from `IP name alias` to `name alias:IP`.
 fn extra_hosts(mut lines: Value) -> Value {
     let turned = |line: &Value| match text(line).split_once(' ') {
         Some((address, names)) => json!(format!("{names}:{address}")),
@@ -317,13 +315,13 @@ fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     deploy
 }
 
-/// Translates each item of a list, and leaves out the items of which nothing can be written.
+/// Translates each item of a list, and omits the items that end up empty.
 fn each(list: &mut [Value], settings: &[Setting]) -> Value {
     let written = list.iter_mut().map(|item| translate(item, settings));
     written.filter(|item| *item != json!({})).collect()
 }
 
-/// `docker stack deploy` sorts some lists that `docker service update` does not sort.
+/// Adds a note if the list is unsorted. `docker stack deploy` sorts some lists that `docker service update` does not sort.
 fn check_order<T: PartialOrd>(what: &str, keys: impl Iterator<Item = T>, notes: &mut Vec<String>) {
     if !keys.is_sorted() {
         notes.push(format!("a deployment sorts the {what}, which replaces the tasks"));

@@ -1,15 +1,15 @@
-//! Moves values from the API's JSON to a stack file, and writes durations, sizes and CPUs as stack files have them.
+//! Moves values from the API's JSON to a stack file, and converts durations, sizes and CPUs to stack file syntax.
 
 use serde_json::{Value, json};
 
-/// A JSON pointer in the API's object, the path in the stack file, and how the value is written there.
+/// Maps one setting: its JSON pointer in the API object, its path in the stack file, and a function that converts the value.
 pub type Setting = (&'static str, &'static str, fn(Value) -> Value);
 
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Removes a value and returns it. Null if there is none.
+/// Removes a value and returns it, or null if there is none.
 pub fn take(from: &mut Value, pointer: &str) -> Value {
     from.pointer_mut(pointer).map(Value::take).unwrap_or_default()
 }
@@ -20,7 +20,7 @@ pub fn take_key(map: &mut Value, key: &str) -> Value {
     removed.unwrap_or_default()
 }
 
-/// The items of a list. Empty if there is no list.
+/// Returns the items of the list at `pointer`, or an empty slice if there is no list.
 pub fn items<'a>(from: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     let list = from.pointer_mut(pointer).and_then(Value::as_array_mut);
     list.map(Vec::as_mut_slice).unwrap_or_default()
@@ -33,7 +33,7 @@ pub fn put(to: &mut Value, path: &str, value: Value) {
     }
 }
 
-/// Zero and false are not empty: `parallelism: 0` differs from the default.
+/// Zero and false do not count as empty, because `parallelism: 0` differs from the default.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -44,7 +44,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Takes the settings out of `from`, and returns them as a stack file has them.
+/// Removes the settings from `from`, and returns them in stack file form.
 pub fn translate(from: &mut Value, settings: &[Setting]) -> Value {
     let mut to = json!({});
     for (pointer, path, write) in settings {
@@ -56,7 +56,7 @@ pub fn translate(from: &mut Value, settings: &[Setting]) -> Value {
     to
 }
 
-/// A note for each setting that was not taken.
+/// Returns a note for each setting that is left in `rest`, and was therefore not exported.
 pub fn remaining(rest: &Value) -> Vec<String> {
     let notes = paths(rest).into_iter();
     let note = |path: String| format!("a stack file cannot express {}", path.trim_start_matches('.'));
@@ -86,7 +86,7 @@ pub fn same(value: Value) -> Value {
     value
 }
 
-/// For a setting whose default is zero or false.
+/// Omits zero and false. Used for settings that have these as their default.
 pub fn unless_zero(value: Value) -> Value {
     if value == false || value.as_f64() == Some(0.0) {
         Value::Null

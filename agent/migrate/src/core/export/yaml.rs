@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-/// Words that YAML 1.1 reads as a boolean or as null, in any case.
+/// The words that YAML 1.1 reads as a boolean or as null, regardless of letter case.
 const RESERVED: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
 pub fn write(file: &Value) -> String {
@@ -42,7 +42,7 @@ fn is_block(value: &Value) -> bool {
         || value.as_array().is_some_and(|list| !list.is_empty())
 }
 
-/// The CLI substitutes no variables in keys.
+/// Formats a map key. `$` needs no escaping here, because the CLI substitutes no variables in keys.
 fn key(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
         && name
@@ -52,7 +52,7 @@ fn key(name: &str) -> String {
     if is_plain { name.to_string() } else { quoted(name) }
 }
 
-/// YAML has JSON's escapes, but refuses more characters or reads them as line breaks.
+/// Quotes a string as in JSON, and also escapes the characters that YAML rejects or reads as line breaks.
 fn quoted(text: &str) -> String {
     let escaped = |c: char| match c {
         '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {

@@ -1,6 +1,6 @@
 //! Finds the clients that one host's chain `DOCKER-USER` lets through to a published port.
 //!
-//! An allow list knows no interfaces. So a client counts as arriving on the interface through which the host would answer it.
+//! An allow list cannot refer to interfaces. So a client is assumed to arrive on the interface through which the host routes to it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +13,10 @@ use skep_network::core::clients::Clients;
 use super::rule::{self, Action, Chains, Fit, Packet, addresses};
 
 const CHAIN: &str = "DOCKER-USER";
-/// The kernel refuses deeper jumps (NFT_JUMP_STACK_SIZE), and loops.
+/// The kernel rejects loops, and jumps that nest deeper than this (NFT_JUMP_STACK_SIZE).
 const DEPTH: usize = 16;
 
-/// What the commands on one host print.
+/// The firewall and routing configuration of one host, as raw command output.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRules {
     /// The host's name, for the plan.
@@ -29,7 +29,7 @@ pub struct HostRules {
     pub dockerd_flags: BTreeSet<String>,
 }
 
-/// The listings of one address family.
+/// The command output for one address family.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listings {
     /// The output of `iptables-save -t filter`, once for each variant of iptables that is in use.
@@ -38,32 +38,32 @@ pub struct Listings {
     pub routes: String,
 }
 
-/// A published port, and the way that Docker gives its packets.
+/// A published port, and how Docker forwards its packets.
 #[derive(Clone, Copy, Debug)]
 pub struct Port<'a> {
     pub protocol: &'a str,
-    /// `None` stands for a port that no rule names.
+    /// The published port. `None` stands for any port that no rule mentions.
     pub published: Option<u16>,
     /// The container's port in host mode. `None` in the routing mesh, where the packet keeps its port.
     pub target: Option<u16>,
-    /// The bridge behind which the port lies, if that is known.
+    /// The bridge that the port's packets are forwarded to, if known.
     pub bridge: Option<&'a str>,
 }
 
-/// Who gets through.
+/// The clients that can reach a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passage {
-    /// The clients that get through whatever the `doubtful` rules do.
+    /// The clients that are allowed regardless of the ambiguous rules.
     pub clients: Clients,
-    /// The rules that cannot be translated and change the result. Empty if `clients` is exact.
+    /// The rules that affect the result but cannot be translated. Empty if `clients` is exact.
     pub doubtful: BTreeSet<String>,
 }
 
-/// One address family of one host, ready for questions.
+/// The parsed rules and routes of one host, for one address family.
 pub struct Filter {
     all: Clients,
     tables: Vec<Chains>,
-    /// The clients behind each interface. With several equal routes, a client is behind several interfaces.
+    /// The clients that are routed through each interface. With equal routes, a client can belong to several interfaces.
     behind: BTreeMap<String, Clients>,
     own_addresses: BTreeMap<String, Clients>,
     bridges: BTreeMap<String, Clients>,
@@ -72,7 +72,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// `all` has all addresses of the family.
+    /// `all` is the set of all addresses of the family.
     pub fn read(listings: &Listings, nat: &str, all: Clients) -> Filter {
         let ingress = nat.lines().filter(|line| line.starts_with("-A DOCKER-INGRESS "));
         let mut destinations =
@@ -100,7 +100,7 @@ impl Filter {
             let (is_local, network) = match words.as_slice() {
                 ["default", ..] => (false, Some(self.all.clone())),
                 ["local", address, ..] => (true, addresses(address)),
-                // Routes such as `broadcast ...` and `unreachable ...` begin with no address.
+                // Routes such as `broadcast ...` and `unreachable ...` do not start with an address, and are skipped.
                 [network, ..] => (false, addresses(network)),
                 [] => continue,
             };
@@ -133,13 +133,13 @@ impl Filter {
                 .iter()
                 .fold(unrouted, |rest, (_, network)| rest.without(network));
         }
-        // The host may get a route to the other clients later, through any interface.
+        // Unrouted clients count for every interface, because the host may get a route to them later.
         for clients in self.behind.values_mut() {
             *clients = clients.or(&unrouted);
         }
     }
 
-    /// The rules of `DOCKER-USER` itself. The list is empty if none of them can stop a packet.
+    /// Returns the rules of `DOCKER-USER` itself. The list is empty if none of them can block a packet.
     pub fn rules(&self) -> Vec<&str> {
         let rules = self
             .tables
@@ -184,7 +184,7 @@ impl Filter {
                 }
             }
         }
-        // Without a route, nothing says what the rules do.
+        // Without routes, the rules cannot be evaluated.
         if self.behind.is_empty() && !self.rules().is_empty() {
             doubtful.extend(self.rules().into_iter().map(String::from));
             least = Clients::default();
@@ -199,17 +199,17 @@ impl Filter {
     }
 }
 
-/// Follows a packet through the chains, for all source addresses at once.
+/// Evaluates the chains for one packet, for all source addresses at once.
 struct Walk<'a> {
     chains: &'a Chains,
     packet: &'a Packet<'a>,
-    /// Whether a rule that may or may not match is read against the client.
+    /// Whether ambiguous rules are assumed to block the client.
     is_strict: bool,
     doubtful: &'a mut BTreeSet<String>,
 }
 
 impl Walk<'_> {
-    /// Returns the clients that get through in the end. `after` are those that get through once the chain has returned.
+    /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain returns.
     fn chain(&mut self, name: &str, after: &Clients, depth: usize) -> Clients {
         let (chains, mut through) = (self.chains, after.clone());
         // Each rule overrides the rules below it.

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use skep_host::core::iptables::words;
 use skep_network::core::clients::Clients;
 
-/// Modules that match by their options alone.
+/// The match modules that add no condition beyond their options.
 const PLAIN_MODULES: [&str; 8] = [
     "tcp",
     "udp",
@@ -19,11 +19,11 @@ const PLAIN_MODULES: [&str; 8] = [
     "iprange",
     "comment",
 ];
-/// Targets after which the packet goes on to the next rule.
+/// The targets after which the packet continues with the next rule.
 const PASSIVE: [&str; 8] = [
     "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS", "TRACE", "AUDIT", "SET",
 ];
-/// The comments of Skep's own rules, which say nothing about clients.
+/// The comments that mark Skep's own rules. These rules do not restrict clients.
 const OWN_COMMENTS: [&str; 2] = ["skep", "skep-move"];
 
 /// The first packet of a connection to a published port, as the chain `DOCKER-USER` sees it: after Docker has changed its destination.
@@ -31,25 +31,25 @@ const OWN_COMMENTS: [&str; 2] = ["skep", "skep-move"];
 pub struct Packet<'a> {
     /// `tcp`, `udp` or `sctp`.
     pub protocol: &'a str,
-    /// The port that the client has dialed. `None` stands for a port that no rule names.
+    /// The port that the client connected to. `None` stands for any port that no rule mentions.
     pub dialed_port: Option<u16>,
     pub port: Option<u16>,
-    /// The addresses that the client may have dialed. The set is empty if they are unknown.
+    /// The possible destination addresses before DNAT. The set is empty if they are unknown.
     pub dialed: Clients,
-    /// The addresses that the packet may have as its destination now. The set is empty if they are unknown.
+    /// The possible destination addresses after DNAT. The set is empty if they are unknown.
     pub destination: Clients,
     pub from_interface: &'a str,
-    /// `None` if the interface is unknown.
+    /// The outgoing interface, if known.
     pub to_interface: Option<&'a str>,
 }
 
-/// Whether a rule matches a packet. A rule fits as well as the worst of its conditions.
+/// Whether a rule matches a packet. A rule's result is the minimum of the results of its conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     No,
     /// Ordinary clients do not match, but a client could, for example by choosing its source port.
     Unusual,
-    /// The answer depends on something that an allow list cannot express, such as a rate.
+    /// The result depends on something that an allow list cannot express, such as a rate.
     Maybe,
     Yes,
 }
@@ -92,7 +92,7 @@ pub struct Rule {
     conditions: Vec<Condition>,
 }
 
-/// The rules of each chain that can change a packet's fate.
+/// The rules of each chain, without those that cannot affect the verdict.
 pub type Chains = BTreeMap<String, Vec<Rule>>;
 
 pub fn chains(saved: &str) -> Chains {
@@ -118,7 +118,7 @@ impl Rule {
             match word.as_str() {
                 "!" => is_inverted = true,
                 "--comment" if OWN_COMMENTS.contains(&words.next()?.as_str()) => return None,
-                // The guard above has taken the comment's text.
+                // The guard above has already consumed the comment's text.
                 "--comment" => {}
                 "-g" => break Action::Goto(words.next()?),
                 "-j" => match words.next()?.as_str() {
@@ -143,7 +143,7 @@ impl Rule {
         })
     }
 
-    /// Returns the source addresses that the rule names, and how well its other conditions fit.
+    /// Returns the source addresses that the rule selects, and whether its other conditions match.
     pub fn matches(&self, packet: &Packet<'_>) -> (Clients, Fit) {
         let (mut sources, mut fit) = (Clients::all(), Fit::Yes);
         for condition in &self.conditions {
@@ -180,7 +180,7 @@ impl Condition {
             "--ctorigdst" => covers(value, &packet.dialed),
             "--dport" | "--dports" | "--ctreplsrcport" => has_port(value, packet.port),
             "--ctorigdstport" => has_port(value, packet.dialed_port),
-            // Clients' kernels choose ports from 1024 on.
+            // Clients choose their source ports from 1024 upwards.
             "--sport" | "--sports" | "--ctorigsrcport" if matches!(value, "1024:65535" | "0:65535") => {
                 Fit::Yes
             }
@@ -206,7 +206,7 @@ fn is_interface(pattern: &str, name: &str) -> bool {
         .map_or(pattern == name, |start| name.starts_with(start))
 }
 
-/// Reads an address, a network or a range. Returns `None` for a mask such as `255.0.255.0`.
+/// Parses an address, a network or a range. Returns `None` for a mask such as `255.0.255.0`.
 pub fn addresses(text: &str) -> Option<Clients> {
     if let Ok(network) = text.parse::<IpNet>() {
         return Some(Clients::of([network]));
@@ -216,7 +216,7 @@ pub fn addresses(text: &str) -> Option<Clients> {
     Some(Clients::range(first, last))
 }
 
-/// Whether the addresses in `text` include all or none of the `possible` ones.
+/// Returns `Yes` if `text` covers all `possible` addresses, `No` if it covers none, and `Maybe` otherwise.
 fn covers(text: &str, possible: &Clients) -> Fit {
     match addresses(text) {
         Some(named) if Clients::all_v4() == named || Clients::all_v6() == named => Fit::Yes,

@@ -1,5 +1,4 @@
-//! Reads the swarm's own record: id, settings, address pools and unlock key. Certificates, join tokens and network keys are not
-//! migrated.
+//! Reads the swarm's cluster object: id, settings, address pools and unlock key. Certificates, join tokens and network keys are not migrated.
 
 use skep_model::*;
 
@@ -8,7 +7,7 @@ use crate::core::seal;
 use crate::core::wire::Message;
 
 pub fn cluster(cluster: &mut Message) -> Cluster {
-    // The root certificate with the tokens, the keys of networks with their clock, and revoked certificates.
+    // Skip the root CA with the join tokens, the network keys with their Lamport clock, and the revoked certificates.
     cluster.skip(&[4, 5, 6, 8]);
     if cluster.flag(10) {
         cluster.refuse("FIPS mode");
@@ -65,7 +64,7 @@ fn spec(spec: &mut Message) -> ClusterSpec {
 fn authority(config: &mut Message) -> CaConfig {
     config.refuse_field(2, "external certificate authorities");
     config.refuse_field(3, "a root certificate of your own (--ca-cert)");
-    // The key of that certificate.
+    // Skip the key of that root certificate.
     config.skip(&[4]);
     CaConfig {
         node_cert_expiry: config.nanos(1).unwrap_or_default(),

@@ -141,7 +141,7 @@ fn bind(options: &mut Message) -> BindOptions {
 }
 
 fn tmpfs(tmpfs: &mut Message) -> TmpfsOptions {
-    // Docker keeps the options as JSON in one text.
+    // Docker stores the options as one JSON string.
     let options = match tmpfs.text(3).as_str() {
         "" => Ok(None),
         text => serde_json::from_str::<Option<Vec<TmpfsOption>>>(text),

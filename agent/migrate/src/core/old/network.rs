@@ -5,7 +5,7 @@ use skep_model::*;
 use super::parts::{annotations, driver, meta};
 use crate::core::wire::Message;
 
-/// Marks the ingress network of a swarm that was made before Docker 17.05.
+/// This label marks the ingress network of a swarm that was created before Docker 17.05.
 const OLD_INGRESS_LABEL: &str = "com.docker.swarm.internal";
 
 pub fn network(network: &mut Message) -> Network {
@@ -17,7 +17,7 @@ pub fn network(network: &mut Message) -> Network {
         }
         spec.ipam.get_or_insert_default().configs = allocated.configs;
     }
-    // The driver's state has only the VNIs that the old swarm chose.
+    // Skip the driver state, which has only the VNIs that the old swarm allocated.
     network.skip(&[4]);
     Network {
         id: network.text(1),

@@ -40,7 +40,7 @@ pub fn node(node: &mut Message) -> Node {
 fn spec(spec: &mut Message) -> NodeSpec {
     use Availability::*;
     let (name, labels) = annotations(spec);
-    // Whether the node was accepted: every node is.
+    // Skip the membership field, because every node is accepted.
     spec.skip(&[3]);
     NodeSpec {
         name,

@@ -4,7 +4,7 @@ use skep_model::*;
 
 use crate::core::wire::Message;
 
-/// The times of an object. Its version means nothing in another log.
+/// Reads an object's timestamps. Its version is dropped, because it is only meaningful in the old Raft log.
 pub fn meta(object: &mut Message) -> Meta {
     object.message(2, "Meta", |meta| {
         meta.skip(&[1]);
@@ -16,7 +16,7 @@ pub fn meta(object: &mut Message) -> Meta {
     })
 }
 
-/// The name and the labels of a spec.
+/// Reads the name and the labels of a spec.
 pub fn annotations(spec: &mut Message) -> (String, Labels) {
     spec.message(1, "Annotations", |both| (both.text(1), both.labels(2)))
 }

@@ -15,17 +15,17 @@ pub struct OldService {
     pub id: String,
     pub created_at: Timestamp,
     pub spec: ServiceSpec,
-    /// What a rollback returns to. `None` also if Skep cannot take all of that spec.
+    /// The spec that a rollback restores. `None` if there is none, or if Skep cannot represent all of it.
     pub previous_spec: Option<ServiceSpec>,
-    /// With the published ports that the old swarm chose.
+    /// The ports, including the published port numbers that the old swarm allocated.
     pub ports: Vec<PortConfig>,
     pub is_being_updated: bool,
-    /// The newest run, if the service is a job.
+    /// The number of the latest run, if the service is a job.
     pub job_iteration: u64,
 }
 
 pub fn service(service: &mut Message) -> OldService {
-    // The versions of both specs.
+    // Skip the versions of the current and the previous spec.
     service.skip(&[10, 11]);
     let previous = service.all_bytes(6).pop().map(|bytes| wire::read(bytes, spec));
     OldService {
@@ -93,7 +93,7 @@ fn mode(spec: &mut Message) -> Option<ServiceMode> {
 
 fn task(task: &mut Message) -> TaskSpec {
     task.refuse_field(10, "plugin services");
-    // swarmkit keeps the limit of processes with the container, and the API with the other limits.
+    // swarmkit stores the PID limit in the container spec, whereas the API has it with the other limits.
     let (pids, container) = task.message(1, "ContainerSpec", |spec| (spec.signed(25), container(spec)));
     let mut resources = task.optional(2, "Resources", requirements);
     if pids > 0 {

@@ -16,7 +16,7 @@ pub struct OldTask {
     pub status: TaskStatus,
     /// The run of a job that the task belongs to.
     pub job_iteration: u64,
-    /// Set if the task stands for a plain container on an attachable network: the container's id.
+    /// The container's id, if the task represents a standalone container on an attachable network.
     pub plain_container: Option<String>,
     /// The names of the task's networks.
     pub networks: Vec<String>,
@@ -57,7 +57,7 @@ pub fn task(task: &mut Message) -> OldTask {
     known
 }
 
-/// Skep's task states have swarmkit's numbers.
+/// Reads a task state. Skep uses the same numbers as swarmkit.
 fn state(message: &mut Message, tag: u64) -> TaskState {
     let state = TaskState::try_from(message.small(tag).cast_signed());
     state.unwrap_or_else(|_| {

@@ -10,14 +10,14 @@ use crate::core::inventory::HostVolumes;
 use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
-/// What the translation cannot take from the old swarm.
+/// The inputs of the translation that do not come from the old swarm.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
-    /// A record with the new swarm's root certificate, tokens and keys.
+    /// A cluster object with the new swarm's root certificate, tokens and keys.
     pub keys: Cluster,
-    /// The id of the old node that this host is, or a new id.
+    /// This host's node id: its id in the old swarm, or a new one.
     pub node_id: String,
-    /// The user's answers to who may connect.
+    /// The user's `--allow` options.
     pub allowed: Vec<Allowed>,
     /// The firewalls of the old swarm's hosts.
     pub firewalls: Vec<HostRules>,
@@ -33,13 +33,13 @@ pub struct Builder<'a> {
     /// The labels that replace the rules in `DOCKER-USER`.
     pub allowed: &'a [Allowed],
     pub state: ClusterState,
-    /// Rises by one with each command, because the tasks of a slot are ordered by their times.
+    /// A clock that advances by one with each command, because the tasks of a slot are ordered by timestamp.
     pub now: Timestamp,
     pub notes: Notes,
 }
 
 impl Builder<'_> {
-    /// The error is the reason of the refusal.
+    /// Validates and applies a change. The error is the reason why it was rejected.
     pub fn apply(&mut self, change: Change) -> Result<(), String> {
         check::change(&change).map_err(|refused| refused.message)?;
         self.now += 1;
@@ -61,18 +61,18 @@ impl Builder<'_> {
             .leave_behind(kind, format!("{}: {reason}", self.title(id)));
     }
 
-    /// Sets the label that says who may connect to published ports: that of a service, or else the swarm's default.
+    /// Sets the allow list label for the published ports of `service`, or the swarm's default if `service` is `None`.
     pub fn allow(&self, service: Option<&str>, labels: &mut Labels) {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow::LABEL.to_string(), allowed.networks.clone());
-            // The service's stack file does not have the label.
+            // Keep the label across deployments, because the service's stack file does not have it.
             labels.extend(service.map(|_| (allow::KEEP_LABEL.to_string(), "true".to_string())));
         }
     }
 }
 
-/// Skep's own network in place of Docker's `host` or `bridge`, which have other ids in each Docker swarm.
+/// Returns Skep's predefined network for Docker's `host` or `bridge`, whose ids differ in each Docker swarm.
 pub fn builtin(network: &Network) -> Option<Network> {
     predefined(&network.spec.name).filter(|_| network.spec.labels.contains_key(PREDEFINED_LABEL))
 }

@@ -1,5 +1,4 @@
-//! Migrates the task history that the planners need. The history shows which node has each slot's data, and which tasks have
-//! ended for good. Without it, a database could start on an empty volume, and a finished job would run again.
+//! Migrates the task history that the planners need. The history shows which node has each slot's data, and which tasks have ended permanently. Without it, a database could start on an empty volume, and a finished job would run again.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +14,7 @@ use crate::core::notes::Loss;
 use crate::core::old::{OldService, OldTask};
 
 impl Builder<'_> {
-    /// Adds the tasks that must start on their old nodes to `pins`, also if it fails.
+    /// Imports the service's task history. Adds the tasks that must start on their old nodes to `pins`, even if an error is returned.
     pub(super) fn history(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) -> Result<(), String> {
         let spec = &service.spec;
         let (mut ended, mut result) = (0, Ok(()));
@@ -114,7 +113,7 @@ impl Builder<'_> {
             container.container_id.clear();
         }
         self.report(&node_id, &id, status)?;
-        // A plan skips the steps that it cannot take.
+        // Verify the result, because a plan silently skips steps that cannot be applied.
         match self.state.tasks.get(&id) {
             Some(task) if task.ran_at != 0 => Ok(id),
             Some(task) => Err(task.status.err.clone()),
@@ -140,8 +139,7 @@ impl Builder<'_> {
     }
 }
 
-/// The tasks of each slot of the service, or of each node if the service is global, from the oldest to the newest. Of a job, only the
-/// tasks of its newest run count.
+/// Groups the service's tasks by slot, or by node if the service is global. Each group is sorted from oldest to newest. For a job, only the tasks of its latest run are included.
 fn places<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask>> {
     let counts = |task: &&OldTask| {
         task.service_id == service.id
@@ -169,7 +167,7 @@ fn places<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask
     places
 }
 
-/// The task of the place that has ended and gets no successor.
+/// Returns the slot's newest task if it has ended and will not be replaced.
 fn ended_for_good<'a>(spec: &ServiceSpec, place: &[&'a OldTask]) -> Option<&'a OldTask> {
     let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
     let newest = *place.last()?;
@@ -181,7 +179,7 @@ fn ended_for_good<'a>(spec: &ServiceSpec, place: &[&'a OldTask]) -> Option<&'a O
     is_over.then_some(newest)
 }
 
-/// The task of the place whose node has the newest data: the one that runs, or else the last one that ran.
+/// Returns the slot's task whose node has the newest data: the running task, or else the last one that ran.
 fn with_data<'a>(place: &[&'a OldTask]) -> Option<&'a OldTask> {
     let ran = place.iter().copied().filter(|task| task.has_run());
     ran.max_by_key(|task| (task.is_wanted(), task.created_at))
@@ -199,7 +197,7 @@ fn create(service: &OldService, task: &OldTask, id: String) -> CreateTask {
     }
 }
 
-/// A new task id that follows from another.
+/// Derives a new task id deterministically from `id`.
 fn next_id(id: &str) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest(&SHA256, id.as_bytes()).as_ref()[..16]);

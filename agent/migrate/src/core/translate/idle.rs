@@ -30,7 +30,7 @@ impl Builder<'_> {
                 let known = self.start.volumes.get(&node.id)?;
                 Some(volumes.iter().any(|volume| known.contains(volume)))
             };
-            // Only a host's list shows that a higher slot has existed.
+            // Slot 1 is assumed to exist. A higher slot counts only if a host lists one of its volumes.
             let may_have =
                 |node: &&Node| meets_constraints(spec, node) && has_volume(node).unwrap_or(slot == 1);
             let hosts: Vec<&Node> = old.nodes.iter().filter(may_have).collect();
@@ -47,7 +47,7 @@ impl Builder<'_> {
         }
     }
 
-    /// The only one of `hosts`, or the only one on which another service runs with one of the volumes.
+    /// Picks the host with the current data: the only one in `hosts`, or else the only one on which another service runs with one of the volumes.
     fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<String> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();
@@ -87,7 +87,7 @@ impl Builder<'_> {
     }
 }
 
-/// The names of the slot's local volumes. Leaves out the names that depend on the node or on a task's id.
+/// Returns the names of the slot's local volumes. Omits the names that depend on the node or on a task's id.
 fn volumes(service: &OldService, slot: u64) -> Vec<String> {
     let values = TemplateValues {
         service_id: &service.id,

@@ -31,7 +31,7 @@ impl Builder<'_> {
                 self.notes.doubt(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // This comes after the history, because the recorded tasks must not begin the start-up period.
+            // Set this after importing the history, because the recorded tasks must not trigger the startup period.
             if let Some(mut made) = self.state.services.edit(&service.id) {
                 made.import = Some(import);
             }
@@ -45,7 +45,7 @@ impl Builder<'_> {
         if let Some(missing) = networks.chain(payloads).find(|id| !self.has(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
-        // A service keeps a published port through an update that leaves the choice to the swarm.
+        // Create the service with its old port numbers, then update it to the real spec. The update keeps allocated ports where the spec names none.
         let create = CreateService {
             id: id.clone(),
             spec: with_chosen_ports(&spec, &old.ports),
@@ -60,7 +60,7 @@ impl Builder<'_> {
                 rollback: false,
             }))?;
         }
-        // A rollback checks the previous spec only against the state.
+        // Validate the previous spec here, because a rollback checks it only against the state.
         let is_valid = |spec: &ServiceSpec| {
             let (id, spec) = (id.clone(), spec.clone());
             check::change(&Change::CreateService(CreateService { id, spec })).is_ok()
@@ -100,7 +100,7 @@ impl Builder<'_> {
     }
 }
 
-/// The spec with the published ports of `allocated` where the spec leaves the choice to the swarm.
+/// Returns the spec with its unspecified published ports filled in from `allocated`.
 pub fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
     let mut spec = spec.clone();
     let Some(endpoint) = &mut spec.endpoint else {

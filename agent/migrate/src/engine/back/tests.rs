@@ -7,7 +7,7 @@ use tokio::net::UnixListener;
 
 use super::*;
 
-/// The beginning of a request, and the status and body of its answer.
+/// The start of a request, and the status and body of its response.
 type Exchange = (&'static str, u16, &'static str);
 
 /// The Engine expects exactly these requests, and goes away after the last one.

@@ -1,5 +1,4 @@
-//! The connection to one host of a move: a process `skep migrate serve`, started through SSH. Skep opens no port for a move, and
-//! only somebody who may log in as root can steer a host.
+//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. Skep opens no port for a migration, so only someone who may log in as root can control a host.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use super::orders::{ANSWER, Method, Order, Swarm, VERSION};
 use super::record::Host;
 use crate::engine::retry::Lost;
 
-/// `ssh` gives up a host that is silent for 20 s.
+/// `ssh` disconnects from a host that is silent for 20 s.
 pub const SSH: &str =
     "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
 /// Docker may take minutes to stop its containers.
@@ -63,7 +62,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Prints what the host says meanwhile.
+    /// Sends a request and returns the response. Prints the host's other output meanwhile.
     ///
     /// # Errors
     /// [`Lost`], or the host's own error.
@@ -71,7 +70,7 @@ impl Link {
         let line = serde_json::to_string(order)? + "\n";
         let answer = timeout(DEADLINE, self.exchange(&line)).await.ok().flatten();
         let answer = answer.ok_or_else(|| Lost(self.name.clone()))?;
-        // An error of serde would quote the answer.
+        // Discard serde's error, because it would quote the response.
         let answer = serde_json::from_str::<Result<T, String>>(&answer).ok();
         let answer =
             answer.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
@@ -103,7 +102,7 @@ impl Link {
             let line = output.next_line().await.ok()??;
             match line.split_once(ANSWER) {
                 Some((_, answer)) => return Some(answer.to_string()),
-                // A terminal echoes the orders, and would show their secrets.
+                // A terminal echoes the requests, and would show their secrets.
                 None if line.trim() == order.trim() => return None,
                 None => say!("    {}: {line}", self.name),
             }
@@ -111,7 +110,7 @@ impl Link {
     }
 }
 
-/// No shell reads the command, and the host name cannot be an option: every node chooses its own name.
+/// Builds the SSH command line. Every node chooses its own name, so no shell parses the command, and the name must not look like an option.
 fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
     ensure!(
         ssh.contains("{address}") || ssh.contains("{name}"),

@@ -1,5 +1,4 @@
-//! The command's view of a move of several hosts: its record, its links to the hosts, and what both swarms show. While the command
-//! waits for anything, it looks at the swarms again and again, and keeps the hosts' table of passed ports up to date.
+//! The state of a multi-host migration: its record, the connections to the hosts, and the observed state of both swarms. Whenever the command waits, it polls the swarms and keeps the hosts' port forwarding table up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -37,16 +36,16 @@ use crate::engine::retry::retry;
 pub const PATIENCE: Duration = Duration::from_secs(120);
 /// How long tasks may take to stop, or to get their images and start.
 pub const TASK_PATIENCE: Duration = Duration::from_secs(600);
-/// Requests that began just before their port changed sides get this time to end.
+/// How long in-flight requests get to finish after their port has switched to the other swarm.
 pub const LAST_REQUESTS: Duration = Duration::from_secs(2);
 
 pub struct Mover {
-    /// Docker's folder `swarm` on this host.
+    /// Docker's `swarm` directory on this host.
     pub folder: PathBuf,
     pub record: Record,
     pub reader: Reader,
     links: BTreeMap<String, Link>,
-    /// The table that all hosts have.
+    /// The port forwarding table that all hosts have.
     table: Option<Passing>,
     warnings: BTreeSet<String>,
 }
@@ -58,7 +57,7 @@ pub struct World {
     pub old: OldSwarm,
     /// The old swarm's objects, as Skep would store them.
     pub docker: Translated,
-    /// Empty until the first host has moved.
+    /// Empty until the first host is migrated.
     pub skep: ClusterState,
 }
 
@@ -73,7 +72,7 @@ impl World {
         hosts.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns the input from which the next steps of the move are planned.
+    /// Returns the input for planning the next steps.
     pub fn sides(&self, record: &Record) -> Sides<'_> {
         let node = |host: &Host| {
             let mut node: Node = node_named(&self.old, &host.id)?.clone();
@@ -125,7 +124,7 @@ impl Mover {
         self.record.store(&self.folder)
     }
 
-    /// Gives an order to these hosts at the same time. All hosts finish before the first error counts.
+    /// Sends a request to these hosts concurrently. Waits for all of them before returning the first error.
     pub async fn order_all<'a, T: DeserializeOwned>(
         &self,
         hosts: impl IntoIterator<Item = &'a Host>,
@@ -138,7 +137,7 @@ impl Mover {
         join_all(given).await.into_iter().collect()
     }
 
-    /// Sends all hosts a request that each answers with its inventory. Returns the inventories by node id.
+    /// Sends all hosts a request whose response is an inventory. Returns the inventories by node id.
     pub async fn inventories(
         &self,
         order: impl Fn(&Host) -> Order,
@@ -195,7 +194,7 @@ impl Mover {
             .collect())
     }
 
-    /// Reads this manager's files, which are set aside once this host has left Docker Swarm.
+    /// Reads this manager's files, from their saved location once this host has left Docker Swarm.
     pub fn read_old(&mut self) -> anyhow::Result<OldSwarm> {
         match is_in_docker_swarm(&self.folder) {
             true => self.reader.read_quietly(&self.folder),
@@ -231,7 +230,7 @@ impl Mover {
         };
         let old = self.read_old()?;
         let mut docker = self.reader.translate(&old, node_named(&old, &self.record.own))?;
-        // A finished job has moved although the old swarm keeps it for the way back.
+        // A finished job counts as migrated, although the old swarm keeps it for an undo.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
         for (id, places) in served::places_in_docker(&old) {
@@ -245,7 +244,7 @@ impl Mover {
         })
     }
 
-    /// Looks until `missing` returns `None`. `missing` says what has not happened yet.
+    /// Polls until `missing` returns `None`. `missing` describes what has not happened yet.
     pub async fn watch(
         &mut self,
         patience: Duration,
@@ -262,13 +261,12 @@ impl Mover {
         .await
     }
 
-    /// A look at the swarms, after which the hosts have the right table.
+    /// Observes both swarms, and updates the hosts' port forwarding table.
     pub async fn world(&mut self) -> anyhow::Result<World> {
         self.watch(PATIENCE, |_, _| None).await
     }
 
-    /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. A host that has lost all rules, as by a reboot, counts with
-    /// its earlier rules.
+    /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules, for example in a reboot, its earlier rules are kept.
     pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
         let (mut choices, switching) = (self.record.choices.clone(), self.record.switching());
         for (host, known) in self.record.hosts.iter().zip(&mut choices.firewalls) {
@@ -283,7 +281,7 @@ impl Mover {
         self.record.store(&self.folder)
     }
 
-    /// Removes the tables of passed ports. The connections that were passed on end with them.
+    /// Removes the port forwarding tables, which ends the forwarded connections.
     pub async fn end_passing(&self) -> anyhow::Result<()> {
         sleep(LAST_REQUESTS).await;
         self.order_all::<()>(&self.record.hosts, |_| Order::EndPassing)
@@ -291,7 +289,7 @@ impl Mover {
             .map(drop)
     }
 
-    /// Gives all hosts the table of passed ports that fits `world`.
+    /// Sends all hosts the port forwarding table for the observed state.
     pub async fn pass_on(&mut self, world: &World) -> anyhow::Result<()> {
         let ipv4 = |host: &Host| match host.address {
             IpAddr::V4(address) => Some((host.id.clone(), address)),

@@ -1,5 +1,4 @@
-//! The orders that `skep migrate` gives to each host of a move, and their answers. `link.rs` sends them, and `serve.rs` carries them
-//! out. All hosts run the same version, so this format may change freely. Orders and answers contain secrets, and are never logged.
+//! The requests that `skep migrate` sends to each host, and their responses. `link.rs` sends them, and `serve.rs` handles them. All hosts run the same version, so this format may change freely. Requests and responses contain secrets, and are never logged.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,28 +7,28 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_network::core::forwarding::table::Passing;
 
-/// Begins a line with an answer. All other lines are for the user.
+/// Marks a line that holds a response. All other lines are for the user.
 pub const ANSWER: &str = "skep-answer: ";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Every order can be repeated. Bytes are in base64.
+/// Every request is idempotent. Bytes are in base64.
 #[derive(Serialize, Deserialize)]
 pub enum Order {
-    /// Answers [`VERSION`].
+    /// Returns [`VERSION`].
     Greet,
-    /// Answers [`Facts`].
+    /// Returns [`Facts`].
     Look,
-    /// Fails if the host could not move. Answers the host's rules in `DOCKER-USER`.
+    /// Fails if the host cannot be migrated. Returns the host's rules in `DOCKER-USER`.
     Check {
         address: IpAddr,
     },
-    /// Answers the host's rules in `DOCKER-USER`.
+    /// Returns the host's rules in `DOCKER-USER`.
     Firewall,
-    /// Answers what decides the pause of the host's containers.
+    /// Returns the data for estimating the downtime of the host's containers.
     Measure,
-    /// Answers the host's task containers and volumes.
+    /// Returns the host's task containers and volumes.
     Inventory,
-    /// Protects the host's volumes, and these images, from pruning. Answers like `Inventory`.
+    /// Protects the host's volumes, and these images, from pruning. Returns the same as `Inventory`.
     Hold(BTreeSet<String>),
     Release,
     /// Copies the files of a manager of Docker Swarm.
@@ -37,20 +36,20 @@ pub enum Order {
     RemoveSavedFiles,
     /// Starts Docker and the agent, which an interrupted command may have stopped.
     Wake,
-    /// Answers warnings.
+    /// Sets the port forwarding table. Returns warnings.
     Pass {
         table: Passing,
         own: Ipv4Addr,
     },
     EndPassing,
-    /// A request of the Docker API. `Get` answers the response's JSON.
+    /// A Docker API request. `Get` returns the response's JSON.
     Ask {
         to: Swarm,
         method: Method,
         path: String,
         body: Option<Value>,
     },
-    /// Answers the encoded state of Skep's swarm.
+    /// Returns the encoded state of Skep's swarm.
     State,
     /// Proposes encoded commands.
     Import(Vec<String>),
@@ -59,7 +58,7 @@ pub enum Order {
         address: IpAddr,
     },
     LeaveDocker,
-    /// Makes Skep's swarm from an encoded state, as the node `node_id`.
+    /// Creates Skep's swarm from an encoded state, as the node `node_id`.
     Found {
         state: String,
         node_id: String,
@@ -70,7 +69,7 @@ pub enum Order {
         manager: String,
         address: IpAddr,
     },
-    /// Fails if the host could not return.
+    /// Fails if the host cannot return to Docker Swarm.
     CheckReturn,
     ReturnToDocker,
 }
@@ -89,7 +88,7 @@ pub enum Swarm {
 
 #[derive(Serialize, Deserialize)]
 pub struct Facts {
-    /// `None`: the host is between both swarms.
+    /// `None`: the host is in neither swarm.
     pub swarm: Option<Swarm>,
     /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
     pub trouble: String,

@@ -1,5 +1,4 @@
-//! Stores the progress of a move of several hosts in a file on the manager that runs the command. The file has no secrets.
-//! The file stays after the move for `skep migrate undo`. `parcel.rs` stores the services that are in neither swarm.
+//! Stores the progress of a multi-host migration in a file on the manager that runs the command. The file has no secrets, and is kept afterwards for `skep migrate undo`. `parcel.rs` stores the services that are in neither swarm.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -26,11 +25,11 @@ pub struct Record {
     /// The command that reaches another host.
     pub ssh: String,
     pub choices: Choices,
-    /// The old swarm when the move began.
+    /// The object counts of the old swarm when the migration began.
     pub before: Counts,
     /// The tasks that must run at the end. Empty once they do.
     pub baseline: Baseline,
-    /// Where the services have run in Docker Swarm during the move.
+    /// Where the services have run in Docker Swarm during the migration.
     pub places: Places,
     /// The nodes whose steps are done.
     pub moved: Ids,
@@ -43,7 +42,7 @@ pub struct Host {
     pub id: String,
     pub name: String,
     pub address: IpAddr,
-    /// The role and the availability before the move, which changes both in the old swarm.
+    /// The role and the availability before the migration, which changes both in the old swarm.
     pub spec: NodeSpec,
 }
 
@@ -55,22 +54,22 @@ impl Host {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The next step follows from what the two swarms show.
+    /// The next step is derived from the state of the two swarms.
     BetweenSteps,
-    /// These nodes and services (ids) are changing sides. The parcel has the services.
+    /// These nodes and services (ids) are switching swarms. `Parcel` holds the services.
     Switching {
         hosts: Ids,
         services: Ids,
     },
     Done,
-    /// The parcel has Skep's state. `only` has the names of the services that go back, if the move was not finished.
+    /// `Parcel` holds Skep's state. If the migration was not finished, `only` names the services that go back.
     Undoing {
         only: Option<BTreeSet<String>>,
     },
 }
 
 impl Record {
-    /// `folder` is Docker's folder `swarm`.
+    /// The record lies next to Docker's `swarm` directory.
     pub fn path(folder: &Path) -> PathBuf {
         folder.with_file_name("swarm.move.json")
     }
@@ -84,7 +83,7 @@ impl Record {
         }
     }
 
-    /// The record is on the disk when this returns.
+    /// Writes the record durably.
     pub fn store(&self, folder: &Path) -> anyhow::Result<()> {
         let path = Record::path(folder);
         disk::replace(&path, &serde_json::to_vec_pretty(self)?)
@@ -104,7 +103,7 @@ impl Record {
         self.hosts.iter().filter(|host| ids.contains(&host.id))
     }
 
-    /// The nodes that are changing sides.
+    /// The nodes that are switching swarms.
     pub fn switching(&self) -> Ids {
         match &self.phase {
             Phase::Switching { hosts, .. } => hosts.clone(),

@@ -1,4 +1,4 @@
-//! Changes roles in the old Docker swarm without costing that swarm its majority.
+//! Changes roles in the old Docker swarm without losing its quorum.
 //!
 //! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's certificate (swarmkit
 //! manager/role_manager.go). If Docker restarts on that node between the steps, the node joins Raft again, then becomes a worker, and
@@ -22,12 +22,11 @@ use crate::engine::retry::retry;
 
 /// Docker's managers begin an election after 10 to 20 s.
 const ELECTION: Duration = Duration::from_secs(30);
-/// Docker's words for a swarm without a majority, and for a demotion that would end the majority (swarmkit
-/// manager/state/raft/raft.go and manager/controlapi/node.go).
+/// Docker's error texts for a swarm without quorum, and for a demotion that would lose it (swarmkit manager/state/raft/raft.go and manager/controlapi/node.go).
 const NO_MAJORITY: [&str; 2] = ["does not have a leader", "loss of quorum"];
 
 impl Mover {
-    /// Gives the host this role in Docker Swarm. When this returns, the host acts in that role, and the swarm has taken a write since.
+    /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has since accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
         let (socket, path) = (of_engine(None), format!("/nodes/{}", host.id));
         let attempt = async || {
@@ -75,7 +74,7 @@ impl Mover {
     }
 }
 
-/// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has said for longer than an election that it lacks a majority.
+/// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has reported a lost quorum for longer than an election takes.
 async fn with_majority(
     mut attempt: impl AsyncFnMut() -> anyhow::Result<()>,
     mut regain: impl AsyncFnMut() -> anyhow::Result<()>,
@@ -108,7 +107,7 @@ mod tests {
     const NO_LEADER: &str =
         "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that …";
 
-    /// Docker answers with `error` for this long, or until a new cluster is forced. Returns after how long that happened.
+    /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after which the cluster was forced.
     async fn forced_after(error: &str, lasts: Duration) -> Option<Duration> {
         let (begin, forced) = (Instant::now(), Cell::new(None));
         let attempt = async || match forced.get().is_some() || begin.elapsed() >= lasts {

@@ -1,5 +1,4 @@
-//! `skep migrate serve`: carries out the orders of a move on one host. Reads one order from each line of standard input, and answers
-//! on standard output. The host changes sides as a single host does (`in_place.rs`): Docker's folder `swarm` is renamed, never deleted.
+//! `skep migrate serve`: handles the requests of a migration on one host. Reads one request per line of standard input, and responds on standard output. The host switches swarms as a single host does (`in_place.rs`): Docker's `swarm` directory is renamed, never deleted.
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -33,17 +32,17 @@ use crate::engine::reading::{docker_folder, hand_over, host_rules, is_in_docker_
 use crate::engine::undo::give_folder_back;
 use crate::engine::{files, holds, inventory, measure, progress};
 
-/// Held while the host changes sides. The process of an interrupted command may still be at work.
+/// Held while the host switches swarms, because the process of an interrupted command may still be running.
 const LOCK: &str = "/run/skep-migrate-host.lock";
 
 /// # Errors
-/// When the command that gives the orders is gone.
+/// The command that sends the requests has gone away.
 pub async fn run() -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "only root can move a host");
     let folder = docker_folder().await;
     let (mut orders, mut answers) = (BufReader::new(stdin()).lines(), stdout());
     while let Some(line) = orders.next_line().await? {
-        // An error of serde would quote the order.
+        // Discard serde's error, because it would quote the request.
         let order = serde_json::from_str(&line).ok().context("this is no order")?;
         let answer = carry_out(order, &folder)
             .await

@@ -1,8 +1,6 @@
-//! Takes one step of a move of several hosts (`crate::core::steps`). Every action first looks whether it is needed, so a step
-//! can be repeated from its beginning after a crash of any host.
+//! Executes one step of a multi-host migration (`skep_migrate::core::steps`). Every action first checks whether it is needed, so a step can be repeated from its beginning after a crash of any host.
 //!
-//! A service with data is never in both swarms. It is sealed in the parcel and removed from Docker Swarm, and Skep gets it only after
-//! every host has said that no container of it runs.
+//! A service with data is never in both swarms. It is saved in an encrypted file ([`Parcel`]) and removed from Docker Swarm. Skep gets it only after every host has reported that none of its containers runs.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -54,9 +52,9 @@ impl Mover {
         Self::remove_from_docker(&world.old, services).await
     }
 
-    /// Notes that these hosts and services change sides. [`Mover::switch`] does the work.
+    /// Records that these hosts and services are switching swarms. [`Mover::switch`] does the work.
     pub fn begin_switch(&mut self, world: &World, hosts: Ids, services: Ids) -> anyhow::Result<()> {
-        // In the first step, this host makes Skep's swarm.
+        // In the first step, this host creates Skep's swarm.
         let founder = self.record.hosts_of(&hosts).max_by_key(|host| host.is_manager());
         let founder = founder.map_or(&self.record.own, |host| &host.id);
         let translated = self
@@ -117,8 +115,7 @@ impl Mover {
         parcel.delete()
     }
 
-    /// Brings the services that run on both sides up to date. After the last host, takes all that the old swarm still has, because
-    /// somebody may have deployed during the step.
+    /// Updates the services that run in both swarms. After the last host, imports everything that the old swarm still has, because somebody may have deployed during the step.
     async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
         let world = self.world().await?;
         let old = &world.docker.backup.state;
@@ -185,7 +182,7 @@ impl Mover {
         self.watch(TASK_PATIENCE, still_runs).await.map(drop)
     }
 
-    /// Finished jobs stay, because Docker would run a job again if the way back created it.
+    /// Finished jobs are kept, because Docker would run a job again if an undo recreated it.
     async fn remove_from_docker(old: &OldSwarm, services: &Ids) -> anyhow::Result<()> {
         let socket = of_engine(None);
         let is_finished = |id: &String| {
@@ -203,7 +200,7 @@ impl Mover {
         Ok(())
     }
 
-    /// The first host makes Skep's swarm, and the others take their nodes in that swarm.
+    /// The first host creates Skep's swarm, and the others join it under their old node ids.
     async fn join(&mut self, backup: &Backup, hosts: &Ids) -> anyhow::Result<()> {
         let mut hosts: Vec<Host> = self.record.hosts_of(hosts).cloned().collect();
         hosts.sort_by_key(|host| host.id != backup.node_id);
@@ -261,7 +258,7 @@ impl Mover {
         self.link(&host.id).order(&join).await
     }
 
-    /// A worker that made Skep's swarm becomes a worker again as soon as an old manager has joined.
+    /// Demotes a worker that created Skep's swarm, as soon as an old manager has joined.
     async fn end_interim(&mut self) -> anyhow::Result<()> {
         let world = self.world().await?;
         let manages = |host: &&Host| {

@@ -1,4 +1,4 @@
-//! The texts about a move of several hosts: the steps of the plan, what runs where, and the way back.
+//! Formats the output of a multi-host migration: the steps of the plan, what runs where, and how to undo it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -71,7 +71,7 @@ fn titles(state: &ClusterState, is_meant: impl Fn(&Group) -> bool) -> impl Itera
         .map(|group| group.title())
 }
 
-/// With `measured`, each pause has its estimate.
+/// Describes a step. With `measured`, each pause includes its estimated duration.
 pub fn step(sides: &Sides, step: &Step, measured: Option<&Measures>) -> String {
     let (hosts, groups) = match step {
         Step::Overlap(groups) => {

@@ -1,7 +1,6 @@
-//! `skep migrate undo` for several hosts, at any point of the move or after it. All hosts that have moved go back at the same time,
-//! and Skep's services pause meanwhile. Services that never left Docker Swarm go on.
+//! `skep migrate undo` for several hosts, at any point during or after the migration. All migrated hosts go back at the same time, and Skep's services pause meanwhile. Services that never left Docker Swarm keep running.
 //!
-//! Skep's state is sealed in the parcel before the first host leaves Skep. From then on, every action can be repeated.
+//! Skep's state is saved in [`Parcel`] before the first host leaves Skep. From then on, every action is idempotent.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +32,7 @@ use crate::engine::retry::retry;
 type Names = BTreeSet<String>;
 
 impl Mover {
-    /// With `discards`, an undo that has stopped gives up what Docker has not taken.
+    /// With `discards`, an interrupted undo drops the changes that Docker has not applied yet.
     pub async fn undo(mut self, consent: &Consent, discards: bool) -> anyhow::Result<()> {
         self.order_all::<()>(&self.record.hosts, |_| Order::Wake).await?;
         self.order_all::<()>(&self.record.hosts, |_| Order::CheckReturn)
@@ -79,7 +78,7 @@ impl Mover {
             consent.yes,
             "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
         )?;
-        // Somebody may have deployed while the question was open.
+        // Somebody may have deployed while the prompt was waiting.
         let (backup, only, difference) = self.collect().await?;
         check(&difference)?;
         Parcel::beside(&self.folder).store(&backup)?;
@@ -87,7 +86,7 @@ impl Mover {
         Ok(only)
     }
 
-    /// If `undo` was interrupted before it changed anything, Skep's swarm has gone on, and may have newer services than the parcel.
+    /// If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
     async fn renew_parcel(&mut self, is_whole: bool) -> anyhow::Result<()> {
         let facts = retry(PATIENCE, async || self.facts().await).await?;
         if !is_whole || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
@@ -107,7 +106,7 @@ impl Mover {
         Ok(())
     }
 
-    /// Returns what has to go back: the state, the names of its services or `None` for everything, and the steps for Docker.
+    /// Returns what must be written back: the state, the names of its services or `None` for everything, and the steps for Docker.
     async fn collect(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
         let world = retry(PATIENCE, async || self.look().await).await?;
         let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
@@ -137,7 +136,7 @@ impl Mover {
                 .filter(|id| !backup.state.services.contains_key(*id));
             let missing: Ids = missing.cloned().collect();
             copy_services(&mut backup.state, &sealed.state, &missing);
-            // If the power fails before the record says `Undoing`, the new parcel must serve the step that was interrupted.
+            // If the power fails before the record says `Undoing`, the new saved state must still work for the interrupted step.
             backup.node_id = sealed.node_id;
         }
         let gone = backup
@@ -172,13 +171,13 @@ impl Mover {
 
     async fn clean_up(&mut self) -> anyhow::Result<()> {
         self.end_passing().await?;
-        // Without the record, nobody would look for the parcel.
+        // Remove the record first. Without it, nothing needs the saved state.
         let path = Record::path(&self.folder);
         disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;
         Parcel::beside(&self.folder).delete()
     }
 
-    /// A host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
+    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
     async fn stop_skeps_tasks(&mut self) -> anyhow::Result<()> {
         let facts = retry(PATIENCE, async || self.facts().await).await?;
         let in_skep = facts.iter().filter(|(_, facts)| facts.works_in(Swarm::Skep));
@@ -214,7 +213,7 @@ impl Mover {
         .await
     }
 
-    /// Workers leave first, because a node that leaves tells a manager.
+    /// Workers leave first, because a leaving node notifies a manager.
     async fn leave_skep(&self) -> anyhow::Result<()> {
         retry(PATIENCE, async || {
             let facts = self.facts().await?;
@@ -250,11 +249,11 @@ impl Mover {
         .await
     }
 
-    /// Waits for all nodes, and gives them the roles and the availability that they had before the move.
+    /// Waits for all nodes, and restores the roles and the availability that they had before the migration.
     async fn restore_nodes(&mut self) -> anyhow::Result<()> {
         let own = self.record.own.clone();
         self.unlock().await?;
-        // An interrupted change of roles may have cost the swarm its majority.
+        // An interrupted role change may have cost the swarm its quorum.
         self.set_role(self.record.own_host()?, Role::Manager).await?;
         let away = |world: &World, record: &Record| {
             let is_back = |host: &Host| {
@@ -266,7 +265,7 @@ impl Mover {
             Some(format!("{} is not ready in Docker Swarm", host.name))
         };
         self.watch(PATIENCE, away).await?;
-        // Docker can fail if two managers join at once (swarmkit issue 2196). No task starts meanwhile, which keeps the hosts quick.
+        // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task starts meanwhile, which keeps the hosts responsive.
         for host in self
             .record
             .hosts

@@ -1,5 +1,4 @@
-//! Remembers when each fault began and which alerts were sent about it. An alert is due when a fault has lasted for some time. Further
-//! alerts are due when the fault gets worse and when it ends.
+//! Tracks when each health issue began and which alerts were sent about it. An alert is due when an issue has lasted for the alert delay. Further alerts are due when the issue gets worse and when it ends.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +6,16 @@ use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
 use skep_orchestrator::faults::Fault;
 
-/// A fault that is away for this part of the waiting time has ended. So a service whose tasks start and fail in turn has one fault.
+/// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks keep starting and failing thus counts as one issue.
 const CALM: i64 = 4;
-/// A fault is stored when it has lasted for this part of the waiting time: most are over before.
+/// An issue is persisted once it has lasted for the alert delay divided by this. Most issues end sooner.
 const NOTED: i64 = 4;
-/// What follows from one cause is noticed within this part of the waiting time, and sent together.
+/// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent together.
 const GATHER: i64 = 12;
-/// Faults that are followed. The others wait until some of these have ended.
+/// Further issues are not tracked until some of the tracked ones have ended.
 const LIMIT: usize = 200;
-/// Seconds from a message that was not taken to the next try; the last one from then on.
+/// Seconds between retries of a failed delivery. The last value repeats.
 const PAUSES: [i64; 5] = [5, 15, 60, 120, 300];
-/// Characters of an error that are kept.
 const ERROR: usize = 300;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,36 +23,36 @@ const ERROR: usize = 300;
 pub struct Memory {
     /// By [`key`].
     pub faults: BTreeMap<String, Known>,
-    /// How often in a row the server did not take a message.
+    /// Number of consecutive failed deliveries.
     pub failures: u32,
-    /// Why it did not, the last time.
+    /// The error of the last failed delivery.
     pub error: String,
-    /// Unix seconds before which it is not tried again.
+    /// Earliest time of the next retry, in Unix seconds.
     pub next_at: i64,
 }
 
 /// Times are in Unix seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// As it was sent, or will be.
+    /// The finding that was sent, or will be sent.
     pub finding: Finding,
     pub since: i64,
     pub gone_at: Option<i64>,
     pub sent_at: Option<i64>,
     step: u64,
-    /// What it has become since it was sent, and when.
+    /// A more severe finding that appeared after the alert was sent, and when it appeared.
     #[serde(skip)]
     worse: Option<(i64, Finding)>,
 }
 
-/// What is to be sent now.
+/// The alerts to send now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Due {
     pub begun: Vec<(String, Known)>,
     pub ended: Vec<(String, Known)>,
 }
 
-/// By which a fault is known again.
+/// Identifies an issue across polls.
 pub fn key(fault: &Fault) -> String {
     format!("{}/{}", fault.finding.id, fault.object)
 }
@@ -87,17 +85,17 @@ impl Known {
         }
     }
 
-    /// Whether it has ended, and not only for a moment.
+    /// Whether the issue has been absent for long enough to count as resolved.
     fn is_over(&self, now: i64, after: i64) -> bool {
         self.gone_at.is_some_and(|gone| now - gone >= after / CALM)
     }
 
-    /// Whether it lasted long enough for an alert.
+    /// Whether the issue lasted long enough for an alert.
     fn has_lasted(&self, now: i64, after: i64) -> bool {
         self.gone_at.unwrap_or(now) - self.since >= after
     }
 
-    /// Since when it has been time to say that it is there, or worse.
+    /// When the alert for this issue, or for its escalation, becomes due.
     fn due_since(&self, after: i64) -> Option<i64> {
         let since = match (self.sent_at, &self.worse) {
             (None, _) => self.since,
@@ -109,7 +107,7 @@ impl Known {
 }
 
 impl Memory {
-    /// Notes what is wrong now. `after`: seconds that it must last.
+    /// Records the current issues. `after` is the alert delay in seconds.
     pub fn observe(&mut self, found: Vec<Fault>, now: i64, after: i64) {
         let mut found: BTreeMap<String, Fault> =
             found.into_iter().map(|fault| (key(&fault), fault)).collect();
@@ -130,7 +128,7 @@ impl Memory {
             .extend(new.map(|(key, fault)| (key, Known::new(fault, now))));
     }
 
-    /// What a message has to say now; `None`: there is nothing to send, or it is not time for it.
+    /// Returns the alerts to send now, or `None` if there are none or the retry delay has not passed.
     pub fn due(&self, now: i64, after: i64) -> Option<Due> {
         if now < self.next_at {
             return None;
@@ -159,7 +157,7 @@ impl Memory {
         (due != Due::default()).then_some(due)
     }
 
-    /// The server has taken it.
+    /// Records a successful delivery.
     pub fn sent(&mut self, due: Due, now: i64) {
         for (key, _) in due.ended {
             self.faults.remove(&key);
@@ -183,7 +181,7 @@ impl Memory {
         self.next_at = now + pause;
     }
 
-    /// What another leader has to know. It finds out the rest by itself, so this changes seldom.
+    /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it rarely changes.
     pub fn kept(&self, now: i64, after: i64) -> Memory {
         let mut kept = self.clone();
         kept.faults

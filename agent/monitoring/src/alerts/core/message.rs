@@ -7,7 +7,7 @@ use skep_model::api::finding::Severity;
 
 use super::memory::{Due, Known};
 
-/// Alerts in one text; more of them are counted.
+/// Max alerts listed in `text`. The rest are only counted.
 const LINES: usize = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -20,10 +20,10 @@ pub struct Message {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alert {
-    /// The same when it begins and when it ends. Another one if the same fault comes back.
+    /// The firing and the resolved alert share this id. If the issue recurs, it gets a new one.
     pub id: String,
     pub state: State,
-    /// Kind of fault, as in docs/troubleshooting.md.
+    /// Kind of issue, as in docs/troubleshooting.md.
     pub check: String,
     pub severity: Severity,
     pub text: String,
@@ -34,7 +34,7 @@ pub struct Alert {
     pub ended: Option<String>,
 }
 
-/// The words that Prometheus has for it.
+/// Uses Prometheus's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -92,7 +92,7 @@ fn line(alert: &Alert) -> String {
     }
 }
 
-/// Chats take `<!channel>` for an order to wake everybody, and errors of containers may have anything in them.
+/// Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any text.
 fn harmless(text: &str) -> String {
     text.replace('<', "‹").replace('>', "›")
 }

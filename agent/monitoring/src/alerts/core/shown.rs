@@ -16,11 +16,11 @@ use super::webhook::{Stored, host, stored};
 pub struct Shown {
     /// The server's name; `None`: alerts are off.
     pub server: Option<String>,
-    /// Seconds that something must be wrong before it is sent.
+    /// Seconds that an issue must last before an alert is sent.
     pub after: i64,
-    /// Why the last message was not taken.
+    /// The error of the last failed delivery.
     pub error: String,
-    /// RFC 3339: when it is tried again.
+    /// Time of the next retry, in RFC 3339.
     pub next: Option<String>,
     pub faults: Vec<Row>,
 }
@@ -31,13 +31,13 @@ pub struct Row {
     pub severity: Severity,
     pub text: String,
     pub remedy: String,
-    /// RFC 3339; `None`: it has just begun.
+    /// RFC 3339; `None`: the issue has just begun.
     pub since: Option<String>,
     /// RFC 3339; `None`: nothing was sent yet.
     pub sent: Option<String>,
 }
 
-/// `found`: what is wrong now, without what only the leader looks at.
+/// `found` holds the current issues, except those that only the leader checks for.
 pub fn shown(state: &ClusterState, found: Vec<Fault>) -> Shown {
     let stored = stored(state);
     let known = stored.as_ref().map(|stored| &stored.memory.faults);
@@ -82,7 +82,7 @@ fn row(finding: &Finding, known: Option<&Known>) -> Row {
     }
 }
 
-/// The faults that only the leader sees, and records for the other managers: full disks, and alerts that cannot be sent.
+/// The issues that only the leader detects, and records for the other managers: full disks and failed alert deliveries.
 pub fn recorded(state: &ClusterState) -> Vec<Fault> {
     let Some(Stored { webhook, memory, .. }) = stored(state) else {
         return Vec::new();

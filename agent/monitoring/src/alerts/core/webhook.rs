@@ -11,22 +11,22 @@ use skep_orchestrator::state::ClusterState;
 
 use super::memory::Memory;
 
-/// Label of the secret; the value is the server's name, which is no secret.
+/// Label of the secret. Its value is the server's name, which is not confidential.
 pub const WEBHOOK: &str = "skep.alert";
-/// Label of the same secret: what was sent ([`Memory`]).
+/// Label of the same secret. Its value is the alert state ([`Memory`]).
 pub const SENT: &str = "skep.alert.sent";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     pub url: String,
-    /// For the header `Authorization`.
+    /// Sent in the `Authorization` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Seconds that something must be wrong before it is sent.
+    /// Seconds that an issue must last before an alert is sent.
     pub after: i64,
 }
 
-/// Logs must not show it.
+/// Keeps the URL and the token out of logs.
 impl fmt::Debug for Webhook {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Webhook({})", host(&self.url).unwrap_or_default())
@@ -36,7 +36,7 @@ impl fmt::Debug for Webhook {
 /// The name or address of the server, with its port if it has one.
 ///
 /// # Errors
-/// What is wrong with the address.
+/// The URL is invalid. The text says why.
 pub fn host(url: &str) -> Result<String, String> {
     let expected = "expected an address such as https://hooks.example.com/abc";
     let uri = url
@@ -53,7 +53,7 @@ pub fn host(url: &str) -> Result<String, String> {
     }
 }
 
-/// What the swarm has stored of alerts.
+/// The webhook and the alert state, as stored in the swarm.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub secret: Arc<Payload>,
@@ -65,7 +65,7 @@ pub struct Stored {
 pub fn stored(state: &ClusterState) -> Option<Stored> {
     let secrets = state.secrets.values();
     let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK));
-    // While it is replaced there are two.
+    // Two secrets exist while the webhook is being replaced.
     let secret = ours.max_by_key(|secret| (secret.meta.created_at, &secret.id))?;
     let memory = secret.spec.labels.get(SENT);
     Some(Stored {

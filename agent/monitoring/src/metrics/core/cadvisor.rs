@@ -12,7 +12,7 @@ use super::exporter::Host;
 use super::swarm::{STACK, mode};
 use crate::measure::io::MemoryUse;
 
-/// Labels with names that are made.
+/// Labels whose names are generated at run time.
 type Named<'a> = Vec<(String, &'a str)>;
 
 /// The container of a task.
@@ -115,7 +115,7 @@ pub fn containers(text: &mut Text, containers: &[Container], host: &Host) {
     for (labels, container) in &named {
         started.add(&borrowed(labels), container.started_at);
     }
-    // Boards count these rows. cAdvisor itself says 0, unless it is told to count threads.
+    // Dashboards count these series. cAdvisor also reports 0, unless it is configured to count threads.
     let mut states = text.gauge("container_tasks_state", "Not counted.");
     for (labels, _) in &named {
         let mut labels = borrowed(labels);
@@ -131,7 +131,7 @@ fn borrowed<'a>(labels: &'a [(String, &str)]) -> Vec<Label<'a>> {
         .collect()
 }
 
-/// `id` is what it is on hosts without systemd: many boards look for `/docker/.*`.
+/// `id` has the format of hosts without systemd, because many dashboards match `/docker/.*`.
 fn labels(container: &Container) -> Named<'_> {
     let mut labels: BTreeMap<String, &str> = BTreeMap::new();
     for (name, value) in &container.labels {
@@ -144,7 +144,7 @@ fn labels(container: &Container) -> Named<'_> {
     labels.into_iter().collect()
 }
 
-/// Boards join the others with it, by `instance` or by the label that containers have.
+/// Writes `node_meta`. Dashboards join other metrics with it, by `instance` or by the containers' node id label.
 pub fn node(text: &mut Text, id: &str, hostname: &str) {
     let labels = [
         ("node_id", id),
@@ -154,7 +154,7 @@ pub fn node(text: &mut Text, id: &str, hostname: &str) {
     text.gauge("node_meta", "Names of the node.").add(&labels, 1);
 }
 
-/// From one manager only: these boards take sums.
+/// Only one manager may write these metrics, because the dashboards sum them.
 pub fn services(text: &mut Text, state: &ClusterState) {
     let services = overview::services(state);
     let mut wanted = text.gauge(

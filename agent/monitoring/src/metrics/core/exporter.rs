@@ -8,7 +8,7 @@ use skep_model::CardMeasure;
 
 use crate::measure::core::Worked;
 
-/// What the host says of itself.
+/// The host's raw statistics.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
     /// `/proc/stat`, `/proc/meminfo` and `/proc/loadavg`.
@@ -28,7 +28,7 @@ pub fn write(text: &mut Text, host: &Host) {
     for (name, words) in host.memory.lines().filter_map(|line| line.split_once(':')) {
         let mut words = words.split_ascii_whitespace();
         let value = words.next().and_then(|word| word.parse::<u64>().ok());
-        // What has no unit is a count of pages, which nobody asks for.
+        // Values without a unit are page counts, which no dashboard uses.
         if let (Some(kilobytes), Some("kB")) = (value, words.next()) {
             let name = name.replace('(', "_").replace(')', "");
             let name = format!("node_memory_{name}_bytes");

@@ -7,14 +7,14 @@ use skep_model::Measure;
 use super::usage::Usage;
 use crate::measure::core::Passed;
 
-/// The life of a certificate, in Unix seconds.
+/// A certificate's validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Life {
     pub begin: i64,
     pub end: i64,
 }
 
-/// What the agent itself uses.
+/// The agent's own resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
     /// Seconds.
@@ -28,13 +28,13 @@ pub struct Process {
 pub struct Facts {
     pub measure: Measure,
     pub flows: Option<FlowUsage>,
-    /// By what became of them.
+    /// Number of queries by outcome.
     pub dns_queries: Vec<(&'static str, u64)>,
-    /// Between the nodes: without and with encryption.
+    /// Traffic between the nodes: unencrypted, then encrypted.
     pub overlay: [Option<Passed>; 2],
     /// Ingress addresses that this node holds, and since when (Unix time in ms).
     pub held: Vec<(String, u64)>,
-    /// Of the node.
+    /// The node's certificate.
     pub certificate: Option<Life>,
     pub process: Process,
 }

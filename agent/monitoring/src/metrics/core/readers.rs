@@ -9,8 +9,7 @@ use skep_model::{Items, MetricsItem};
 use skep_network::core::fixed::RESOLVER;
 use skep_network::core::paths;
 
-/// The swarm itself is always let in: its nodes, and containers on its networks, which come from an address of the network on their own
-/// node, and from their node's address on others.
+/// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers connect from their overlay address, and remote ones from their node's address.
 pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
     let is_node = || {
         let mut peers = items.peers.values();
@@ -25,7 +24,7 @@ pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
     client.is_loopback() || is_allowed() || is_node() || is_container(client, items)
 }
 
-/// Whether it is on one of the swarm's networks that this node hosts.
+/// Whether the client is on one of the swarm's networks that this node hosts.
 fn is_container(client: IpAddr, items: &Items) -> bool {
     let mut subnets = items.networks.values().flat_map(|network| &network.ipam);
     subnets.any(|ipam| {
@@ -35,7 +34,7 @@ fn is_container(client: IpAddr, items: &Items) -> bool {
     })
 }
 
-/// What somebody else is told.
+/// The message for a client that may not read the metrics.
 pub fn refusal(client: IpAddr) -> String {
     format!(
         "{client} may not read the metrics of this swarm. On a manager, 'skep metrics on --allow {client}' changes that. Name all networks \
@@ -43,8 +42,7 @@ pub fn refusal(client: IpAddr) -> String {
     )
 }
 
-/// Each node's metrics, and those of the swarm, which every manager has. `path`: what a node serves. Containers reach their own node as
-/// they reach its DNS, whatever its firewall says.
+/// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container reaches its own node at the resolver's address, which the firewall always allows.
 pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
     let names = unique(
         items
@@ -77,7 +75,7 @@ pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, 
     Value::Array(found)
 }
 
-/// Names by id. Of nodes with the same name, each has the beginning of its id behind it.
+/// Maps node ids to unique names. Duplicate names get the start of the node's id as a suffix.
 pub fn unique<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<&'a str, String> {
     let nodes: Vec<(&str, &str)> = nodes.collect();
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();

@@ -13,7 +13,7 @@ use skep_orchestrator::state::{ClusterState, is_job, node_name};
 
 use super::readers::unique;
 
-/// Label of a service that `docker stack deploy` made.
+/// The label that `docker stack deploy` sets on a service.
 pub const STACK: &str = "com.docker.stack.namespace";
 
 /// What a manager knows beside the swarm's state.
@@ -22,21 +22,21 @@ pub struct Facts {
     pub known: faults::Facts,
     pub faults: Vec<Fault>,
     pub is_leader: bool,
-    /// It leads, or hears who does.
+    /// This manager is the leader, or is in contact with it.
     pub has_leader: bool,
-    /// It had a leader a moment ago: elections take a while.
+    /// This manager had a leader recently. The grace period covers elections.
     pub is_current: bool,
     pub log: LogFigures,
 }
 
 impl Facts {
-    /// Whether the rule `id` finds a fault in the object.
+    /// Whether the rule `id` finds a health issue in the object.
     fn has(&self, id: &str, object: &str) -> bool {
         self.faults.iter().any(|fault| fault.is(id, object))
     }
 }
 
-/// Counts tasks that failed. The managers keep only the last tasks of each place, so it has to look now and then.
+/// Counts failed tasks. The managers keep only the last tasks of each slot, so it must be updated regularly.
 #[derive(Debug, Default)]
 pub struct Failures {
     seen: BTreeSet<String>,
@@ -52,7 +52,7 @@ impl Failures {
             tasks.filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state()));
         let mut seen = BTreeSet::new();
         for task in failed {
-            // Earlier ones are not this moment's.
+            // Failures from before the first update are not counted.
             if self.has_begun && !self.seen.contains(&task.id) {
                 *self.counts.entry(task.service_id.clone()).or_default() += 1;
             }
@@ -91,7 +91,7 @@ fn certificates(text: &mut Text, facts: &Facts) {
     }
 }
 
-/// A series for each fault. The fault's text is no label, because each change of the text would start a new series.
+/// Writes one series for each health issue. Its text is not a label, because each change of the text would start a new series.
 fn found(text: &mut Text, faults: &[Fault], nodes: &BTreeMap<&str, String>) {
     let mut family = text.gauge(
         "skep_fault",
@@ -150,7 +150,7 @@ fn services(text: &mut Text, services: &[Counted], failures: &Failures) {
     }
 }
 
-/// How updates and schedules fare.
+/// Writes the metrics of service updates and schedules.
 fn changes(text: &mut Text, services: &[Counted], facts: &Facts) {
     let help = "Tasks that the running update has replaced. Meanwhile the service may lack tasks.";
     let mut replaced = text.gauge("skep_service_update_tasks_replaced", help);
@@ -182,7 +182,7 @@ fn labels(service: &Service) -> [Label<'_>; 3] {
     ]
 }
 
-/// `replicated` and `global` shall run all the time.
+/// The `mode` label. Only `replicated` and `global` services are meant to run all the time.
 pub fn mode(service: &Service) -> &'static str {
     match &service.spec.mode {
         _ if service.cron.is_some() => "scheduled",

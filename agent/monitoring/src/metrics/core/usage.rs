@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use skep_model::TaskMeasure;
 
-/// What all tasks of one service use. Times are in nanoseconds, the others in bytes.
+/// Resource usage of all tasks of one service. `cpu` is in nanoseconds, `tasks` is a count, and the rest is in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
     pub tasks: u64,
@@ -21,13 +21,13 @@ pub struct Used {
 pub struct Usage {
     /// By task id.
     last: BTreeMap<String, TaskMeasure>,
-    /// By the service's name: those with a task here.
+    /// By service name. Has only the services with a task on this node.
     pub services: BTreeMap<String, Used>,
     has_begun: bool,
 }
 
 impl Usage {
-    /// `service_of`: the name of a task's service.
+    /// Adds new measurements. `service_of` returns the name of a task's service.
     pub fn take<'a>(
         &mut self,
         tasks: &BTreeMap<String, TaskMeasure>,

@@ -6,7 +6,7 @@ use tokio::net::TcpSocket;
 
 use super::*;
 
-/// Serves until the test ends. Clients from 127.0.0.100 on are strangers.
+/// Serves until the test ends. Clients from 127.0.0.100 on are outside the swarm.
 async fn start() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,7 +37,7 @@ async fn idle_connections_do_not_cut_prometheus_off() {
         for _ in 0..20 {
             idle.push(connect(server, client).await);
         }
-        // Also from the address of the flood.
+        // A scrape also works from the address that floods.
         if client < 100 {
             scrape(&mut connect(server, client).await).await;
         }

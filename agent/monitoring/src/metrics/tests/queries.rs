@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 use skep_orchestrator::faults::{CERTIFICATE_PART, CERTIFICATE_S, DISK_BYTES, DISK_PART};
 
-/// Prometheus adds them to everything it reads; `of` comes from `/targets`.
+/// Prometheus adds these labels to everything it scrapes. `of` comes from `/targets`.
 const TARGET: [&str; 3] = ["instance", "job", "of"];
 const GROUPS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 
@@ -25,7 +25,7 @@ fn known() -> Known {
     known
 }
 
-/// The name at the beginning, and the labels in braces behind it.
+/// Parses the metric name at the start of `text`, and the labels in the braces after it.
 fn selector(text: &str) -> (&str, Vec<String>) {
     let end = text
         .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
@@ -35,7 +35,7 @@ fn selector(text: &str) -> (&str, Vec<String>) {
         return (name, Vec::new());
     };
     let mut labels = Vec::new();
-    // Every other piece is a value, or what is behind the last.
+    // Every second piece is a value, or the text after the last value.
     for piece in inside.split('"').step_by(2) {
         let piece = piece.trim_start_matches([',', ' ']);
         if piece.starts_with('}') {
@@ -47,14 +47,14 @@ fn selector(text: &str) -> (&str, Vec<String>) {
     (name, labels)
 }
 
-/// Leaves the quotes of texts, and nothing between them.
+/// Empties the string literals of a query, and keeps their quotes.
 fn without_texts(query: &str) -> String {
     let pieces = query.split('"').enumerate();
     let kept = pieces.map(|(number, piece)| if number % 2 == 0 { piece } else { "" });
     kept.collect::<Vec<_>>().join("\"")
 }
 
-/// What is wrong with a query; `shown`: labels in its texts.
+/// Returns the errors in a query. `shown` lists the labels that its legends and annotations use.
 fn wrong(known: &Known, query: &str, shown: &[&str]) -> Vec<String> {
     let query = without_texts(query);
     let mut wrong = Vec::new();

@@ -94,8 +94,7 @@ fn set(texts: &[&str]) -> BTreeSet<String> {
     texts.iter().map(|text| (*text).to_string()).collect()
 }
 
-/// Service `web` with a VIP and two tasks, one more draining; service `db` without a VIP; one local task that
-/// asks, 10.0.1.9.
+/// The service `web` has a VIP, two tasks and one draining task. The service `db` has no VIP. The local task 10.0.1.9 sends the queries.
 fn app() -> Items {
     let draining = EndpointItem {
         draining: true,

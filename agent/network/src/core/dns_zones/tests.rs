@@ -5,7 +5,7 @@ use skep_model::{IngressAddressItem, PublishedTask, ZoneItem};
 use super::*;
 
 const ZONE: &str = "swarm.lan";
-/// The node whose kernel answers while the probes miss it.
+/// The node whose kernel responds although the probes miss it.
 const SILENT: u32 = 4;
 
 fn node(index: u32, ready: bool) -> Items {
@@ -139,7 +139,7 @@ fn only_nodes_with_a_task_answer_ports_of_the_host() {
             number: 5433
         }]
     );
-    // Its label says how clients reach it.
+    // The service's label says how clients reach it.
     let node = items.peers.get_mut("n1").unwrap();
     node.client_addresses = vec!["198.51.100.1".parse().unwrap()];
     assert_eq!(addresses(&items, &[], "shop_web"), ["198.51.100.1"]);

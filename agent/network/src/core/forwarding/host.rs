@@ -1,4 +1,4 @@
-//! This host's copy of the table of passed ports, and the marks by which its firewall tells passed connections from others.
+//! This host's copy of the table of forwarded ports, and the marks by which its firewall recognizes forwarded connections.
 //!
 //! Skep uses the highest byte of a connection's mark: [`SENT`], [`ACCEPTED`], and six bits for a host's number.
 
@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::forwarding::table::{PassedPort, Passing};
 
-/// This host passes the connection on.
+/// This host forwards the connection.
 pub const SENT: u32 = 0x8000_0000;
-/// The first host has checked the client, so the rules in `DOCKER-USER` do not apply.
+/// The forwarding host has checked the client, so the rules in `DOCKER-USER` do not apply.
 pub const ACCEPTED: u32 = 0x4000_0000;
-/// The number of the host that passes the connection on with the client's address. Zero if the address is hidden.
+/// The bits for the number of the host that forwards the connection with the client's address. Zero if the connection is masqueraded.
 pub const SENDER: u32 = 0x3f00_0000;
-/// The mark of a connection that this host passes on with its own address.
+/// The mark of a connection that this host forwards with its own address as the source.
 pub const HIDDEN: u32 = SENT | ACCEPTED;
-/// A host's number travels in the six bits of DSCP.
+/// A host's number must fit into the six bits of DSCP.
 const NUMBERS: u32 = 63;
 
-/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. The firewall answers, not a program.
+/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. The firewall responds, not a program.
 pub const TEST_PORT: u16 = 7946;
-/// The client's address in tests of whether the network carries foreign addresses. It is reserved for benchmarks (RFC 2544).
+/// The client address used to test whether the network carries spoofed source addresses. It is reserved for benchmarks (RFC 2544).
 pub const TEST_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
 /// The contents of `passing.json`.
@@ -38,18 +38,18 @@ impl HostTable {
         self.table.ports.iter().filter(|port| port.leaves(self.own))
     }
 
-    /// The other hosts that can pass clients' addresses on, each with its number.
+    /// The other hosts that can forward connections with the client's address, each with its number.
     pub fn senders(&self) -> impl Iterator<Item = (u32, Ipv4Addr)> {
         self.numbered().filter(|(_, host)| *host != self.own)
     }
 
-    /// This host's number. `None` if there are too many hosts before it.
+    /// This host's number. `None` if its position in the table exceeds the maximum.
     pub fn number(&self) -> Option<u32> {
         let own = self.numbered().find(|(_, host)| *host == self.own);
         own.map(|(number, _)| number)
     }
 
-    /// The mark of a connection that this host passes on with the client's address.
+    /// The mark of a connection that this host forwards with the client's address.
     pub fn kept(&self) -> Option<u32> {
         self.number().map(|number| HIDDEN | sender_mark(number))
     }
@@ -59,7 +59,7 @@ impl HostTable {
     }
 }
 
-/// A host's number at its place in a mark.
+/// Shifts a host's number to its position in a mark.
 pub const fn sender_mark(number: u32) -> u32 {
     number << SENDER.trailing_zeros()
 }

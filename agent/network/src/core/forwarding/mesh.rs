@@ -1,5 +1,4 @@
-//! Adapts the data plane of a host that has moved to Skep, while other hosts are still in Docker Swarm. The eBPF programs see packets
-//! before the firewall does. So they must leave passed ports to the firewall, and admit the hosts that pass connections on.
+//! Adapts the data plane of a host that has migrated to Skep, while other hosts are still in Docker Swarm. The eBPF programs see packets before the firewall does. So they must leave forwarded ports to the firewall, and admit the forwarding hosts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,7 +11,7 @@ use crate::core::clients::Clients;
 use crate::core::forwarding::table::{PassedPort, Transport};
 use crate::core::problems::Problem;
 
-/// Changes the IPv4 `entries`. Returns a problem for each port that now refuses passed connections.
+/// Changes the IPv4 `entries`. Returns a problem for each port that now refuses forwarded connections.
 pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
     let mut by_number: BTreeMap<(Protocol, u16), Vec<&PassedPort>> = BTreeMap::new();
     for port in &host.table.ports {
@@ -42,7 +41,7 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         };
         let networks = match ports.iter().find(admits_more) {
             None => allowed.or(&hosts).networks(),
-            // Other hosts check an older list, and hide the address of the client.
+            // The other hosts check an older allow list, and masquerade the client's address.
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),

@@ -1,11 +1,9 @@
-//! The nftables table `skep_passing`, and the routes that go with it. The table runs before Docker's and Skep's own NAT rules.
+//! The nftables table `skep_passing` and its routes. The table runs before Docker's and Skep's own NAT rules.
 //!
-//! A new connection to a passed port gets another host as its destination. The kernel's connection tracking keeps it there, whatever
-//! happens to the rules. Its first packet has a TTL of 255, by which the other host knows not to pass it on again. There are two ways:
+//! A new connection to a forwarded port is DNATed to another host. Connection tracking keeps it there even if the rules change. Its first packet has a TTL of 255, which tells the other host not to forward it again. There are two modes:
 //!
-//! - **Hidden**: the source becomes this host's address. This works in every network.
-//! - **Kept**: the source stays the client's address, and DSCP holds this host's number. The other host marks the connection with that
-//!   number, and routes the replies through this host. A TTL of 255 on arrival shows that no router lies between the two (RFC 5082).
+//! - **Masqueraded**: the source becomes this host's address. This works in every network.
+//! - **Transparent**: the source stays the client's address, and DSCP holds this host's number. The other host marks the connection with that number, and routes the replies through this host. A TTL of 255 on arrival shows that no router lies between the two (RFC 5082).
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -23,7 +21,7 @@ use crate::core::ports::ranges;
 /// The table is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_passing";
 const ALL_BITS: u32 = SENT | ACCEPTED | SENDER;
-/// The source ports of hidden connections. They lie above the ports that a swarm chooses for services.
+/// The source ports of masqueraded connections. They lie above the ports that a swarm chooses for services.
 const SOURCE_PORTS: &str = "32768-65535";
 /// The routing table for replies through a host has this number plus the host's number.
 const ROUTING_TABLES: u32 = 29_440;
@@ -31,7 +29,7 @@ const ROUTING_TABLES: u32 = 29_440;
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
-/// A port that this host passes on, and the hosts that get its connections now.
+/// A port that this host forwards, and its current target hosts.
 pub type Way<'a> = (&'a PassedPort, Vec<Ipv4Addr>);
 
 /// The script for `nft -f` that removes the table if it exists.
@@ -39,7 +37,7 @@ pub fn removal() -> String {
     format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
 }
 
-/// The script for `nft -f` that replaces the table in one transaction. Ways without hosts get no rules.
+/// The script for `nft -f` that replaces the table in one transaction. Ports without target hosts get no rules.
 pub fn script(host: &HostTable, ways: &[Way<'_>], interfaces: &[Interface]) -> String {
     let ways: Vec<&Way<'_>> = ways.iter().filter(|(_, targets)| !targets.is_empty()).collect();
     let chains = [
@@ -52,7 +50,7 @@ pub fn script(host: &HostTable, ways: &[Way<'_>], interfaces: &[Interface]) -> S
     format!("{}table ip {TABLE} {{\n{}}}\n", removal(), chains.concat())
 }
 
-/// The commands for `ip -batch` that send replies back through the host that kept the client's address.
+/// The commands for `ip -batch` that route replies back through the host that forwarded the connection transparently.
 pub fn routes(host: &HostTable) -> String {
     let commands = |(number, sender): (u32, Ipv4Addr)| {
         let (table, mark, mask) = (ROUTING_TABLES + number, sender_mark(number), SENT | SENDER);
@@ -74,7 +72,7 @@ fn chain(name: &str, rules: impl IntoIterator<Item = String>) -> String {
     format!("\tchain skep_{name} {{\n{rules}\t}}\n")
 }
 
-/// A chain that the kernel calls. `place` is its type, hook and priority.
+/// Formats a base chain. `hook` is its type, hook and priority.
 fn base_chain(name: &str, place: &str, rules: impl IntoIterator<Item = String>) -> String {
     chain(
         name,
@@ -147,7 +145,7 @@ fn departures(host: &HostTable, ways: &[&Way<'_>], interfaces: &[Interface]) -> 
         "ports",
         [format!("ip daddr {RESOLVER} return")].into_iter().chain(ports),
     );
-    // The sockets of tests carry the mark that their connection shall get.
+    // Test sockets carry the mark that their connection should get.
     let marks = [HIDDEN].into_iter().chain(host.kept());
     let tests = marks.map(|mark| format!("meta mark {mark:#x} ct mark set meta mark"));
     let rules = tests.chain(["fib daddr type local goto skep_ports".to_string()]);
@@ -180,7 +178,7 @@ fn way_rules(host: &HostTable, port: &PassedPort, targets: &[Ipv4Addr]) -> Vec<S
     rules
 }
 
-/// Keeps connections that another host has passed on from being passed on again, answers tests, and routes replies.
+/// Returns the chains that prevent a connection from being forwarded twice, respond to tests, and route replies.
 fn arrivals(host: &HostTable) -> String {
     let is_hidden = format!("ip saddr {} ip ttl > 128", set(&host.table.hosts));
     let mut first = vec!["fib daddr type != local return".to_string()];
@@ -221,7 +219,7 @@ fn arrivals(host: &HostTable) -> String {
     .concat()
 }
 
-/// Sets the source and the signs of connections that leave. A kept address is translated to itself, so that no later rule hides it.
+/// Sets the source address, TTL and DSCP of forwarded connections. A preserved client address is translated to itself, so that no later rule masquerades it.
 fn sources(host: &HostTable, interfaces: &[Interface]) -> String {
     let has = |mark: u32| format!("ct mark & {ALL_BITS:#x} == {mark:#x}");
     let mut addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
@@ -243,8 +241,7 @@ fn sources(host: &HostTable, interfaces: &[Interface]) -> String {
         + &base_chain("signs", "filter hook postrouting priority srcnat + 10", signs)
 }
 
-/// Lets this host's processes reach passed ports on 127.0.0.1. The kernel routes no loopback address to or from other hosts, unless
-/// `route_localnet` opens all local ports to the network. So packets carry the host's address while they are routed.
+/// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the host's address while they are routed.
 fn loopback(own: Ipv4Addr, ways: &[&Way<'_>]) -> String {
     const LOOPBACK: &str = "127.0.0.0/8";
     let is_sent = format!("ct mark & {SENT:#x} != 0");
@@ -275,8 +272,7 @@ fn loopback(own: Ipv4Addr, ways: &[&Way<'_>]) -> String {
     .concat()
 }
 
-/// A UDP flow that never pauses would stay with its old host for ever. The kernel takes the flow for a new one when its zone changes, so
-/// the zone depends on the port's hosts.
+/// Derives each UDP port's conntrack zone from its target hosts. Otherwise a UDP flow that never pauses would stay with its old host forever. When the zone changes, the kernel treats the flow as new.
 fn udp_zones(ways: &[&Way<'_>]) -> String {
     let zone = |targets: &[Ipv4Addr]| {
         let mix = |hash: u32, target: &Ipv4Addr| {

@@ -7,16 +7,15 @@ use std::net::Ipv4Addr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// The table for all hosts of a move.
+/// The port forwarding table, which all hosts of a migration share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passing {
-    /// The node addresses of all hosts, on both sides. Hosts know each other by their position in this set, so the set must stay the
-    /// same during a move.
+    /// The node addresses of all hosts in both swarms. Hosts identify each other by their position in this set, so the set must not change during a migration.
     pub hosts: BTreeSet<Ipv4Addr>,
     pub ports: Vec<PassedPort>,
     /// The name of the host on which the user runs `skep migrate`.
     pub steered_from: String,
-    /// The ids of the services in Skep's swarm, by name. The agents on Docker's managers report a service of such a name with another id.
+    /// The ids of the services in Skep, by name. The agents on Docker's managers report any service that has one of these names but a different id.
     pub in_skep: BTreeMap<String, String>,
 }
 
@@ -40,19 +39,19 @@ impl Transport {
 pub struct PassedPort {
     pub protocol: Transport,
     pub number: u16,
-    /// The hosts that pass new connections on. A host that is also in `to` serves the port itself.
+    /// The hosts that forward new connections. A host that is also in `to` serves the port itself.
     pub from: BTreeSet<Ipv4Addr>,
     /// The hosts that serve the port.
     pub to: BTreeSet<Ipv4Addr>,
-    /// The clients that may connect. An empty list means everybody. The host that passes a connection on checks this list.
+    /// The clients that may connect. An empty list allows all clients. The forwarding host enforces this list.
     #[serde(with = "networks")]
     pub allowed: Vec<IpNet>,
-    /// Whether the task must see the client's address. Such a port is not passed on where the address would be lost.
+    /// Whether the task must see the client's address. Such a port is not forwarded where the address would be lost.
     pub needs_address: bool,
 }
 
 impl PassedPort {
-    /// Whether `host` sends new connections to other hosts.
+    /// Whether `host` forwards new connections to other hosts.
     pub fn leaves(&self, host: Ipv4Addr) -> bool {
         self.from.contains(&host) && !self.to.contains(&host) && !self.to.is_empty()
     }
@@ -68,7 +67,7 @@ impl Passing {
     /// Checks that the host with the address `own` can use this table.
     ///
     /// # Errors
-    /// When `own` or an address of a port is not one of `hosts`, or a host would pass one port on in two ways.
+    /// `own` or an address of a port is not in `hosts`, or the host would forward one port to two services.
     pub fn check(&self, own: Ipv4Addr) -> Result<(), String> {
         let named = self
             .ports
@@ -93,7 +92,7 @@ impl Passing {
     }
 }
 
-/// Writes networks as text, such as `10.0.0.0/8`.
+/// Serializes networks as strings, such as `10.0.0.0/8`.
 mod networks {
     use ipnet::IpNet;
     use serde::de::Error;

@@ -1,4 +1,4 @@
-//! Chooses the hosts that get the connections of a passed port, and says which tests that choice needs. `passing/test.rs` runs them.
+//! Chooses the hosts that get the connections of a forwarded port, and lists the tests that this choice needs. `passing/test.rs` runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use super::host::{HostTable, TEST_PORT};
 use crate::core::forwarding::table::{PassedPort, Transport};
 
-/// A test counts as failed after so many time-outs in a row.
+/// A test counts as failed after this many consecutive timeouts.
 const MISSES: u8 = 2;
 
 /// An attempt to open a TCP connection to another host.
@@ -14,11 +14,11 @@ const MISSES: u8 = 2;
 pub struct Test {
     pub host: Ipv4Addr,
     pub port: u16,
-    /// Whether the attempt comes from a foreign address, as a client's would.
+    /// Whether the attempt uses a spoofed source address, as a transparently forwarded connection would.
     pub is_foreign: bool,
 }
 
-/// Better answers compare as greater.
+/// Better results compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Answer {
     Silence,
@@ -29,9 +29,9 @@ pub enum Answer {
 /// The results of the tests so far.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    /// The last answer to each test, and the number of time-outs since.
+    /// The last result of each test, and the number of timeouts since.
     answers: BTreeMap<Test, (Answer, u8)>,
-    /// The hosts that have answered a foreign address. That depends on the network, so the test is not repeated.
+    /// The hosts that have responded to a spoofed source address. That depends only on the network, so the test is not repeated.
     keep_addresses: BTreeSet<Ipv4Addr>,
 }
 
@@ -54,7 +54,7 @@ impl Health {
         tests
     }
 
-    /// Takes the results of one round, and forgets the tests that are no longer run.
+    /// Records the results of one round, and forgets the tests that are no longer run.
     pub fn note(&mut self, results: impl IntoIterator<Item = (Test, Answer)>) {
         let before = std::mem::take(&mut self.answers);
         for (test, answer) in results {
@@ -71,10 +71,9 @@ impl Health {
         }
     }
 
-    /// The hosts with the best answers. If all are silent, all are returned, because a firewall may drop only the tests.
+    /// The hosts with the best test results. If all time out, all are returned, because a firewall may drop only the tests.
     ///
-    /// The result can be empty for a port that needs the client's address: no host can get that address, or none serves the port. This
-    /// host then answers itself, because the task may have come here since the table was made.
+    /// The result can be empty for a port that needs the client's address: no host can receive that address, or none serves the port. This host then serves the port itself, because the task may have moved here since the table was built.
     pub fn targets(&self, host: &HostTable, port: &PassedPort) -> Vec<Ipv4Addr> {
         let rank = |target: Ipv4Addr| {
             let answer = |test: Test| {
@@ -97,7 +96,7 @@ impl Health {
             .collect()
     }
 
-    /// One sentence for each port that this host cannot pass on.
+    /// Returns a warning for each port that this host cannot forward.
     pub fn warnings(&self, host: &HostTable) -> Vec<String> {
         let closed = host
             .leaving()

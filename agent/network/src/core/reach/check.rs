@@ -17,10 +17,10 @@ const AGAIN: Duration = Duration::from_secs(10);
 const DOUBT: u32 = 18;
 /// The other node retests a broken path at least this often. So if nothing arrives for this long, the incoming direction is broken.
 const RECENT: Duration = Duration::from_secs(20);
-/// If the other node sends the same request this many times, our answers are not reaching it.
+/// If the other node sends the same request this many times, our responses are not reaching it.
 const REPEATS: u32 = 3;
 
-/// The direction in which a path is broken. `Here` means towards this node, and `There` means towards the other node.
+/// The direction in which a path is broken, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
     /// No packets arrive from the other node. The opposite direction may or may not work.
@@ -40,7 +40,7 @@ pub struct Check {
     begun: Duration,
     /// Whether the path was already in use before this node began to test it.
     is_old: bool,
-    /// The number of the current test run. Answers with another number are ignored.
+    /// The id of the current test run. Responses with another id are ignored.
     number: u64,
     asked: u32,
     /// Whether a small request was answered in the current test run.
@@ -48,14 +48,14 @@ pub struct Check {
     /// Whether the other node has confirmed that it received a large request in the current test run.
     large_came: bool,
     heard: Option<Duration>,
-    /// The number of the other node's latest test run, and how many requests of that run have arrived here.
+    /// The id of the other node's latest test run, and how many requests of that run have arrived here.
     theirs: (u64, u32),
     is_done: bool,
     broken: Option<Broken>,
 }
 
 impl Check {
-    /// Set `is_old` if the other node has been up for a while. Such a node might not be testing the path at the same time.
+    /// Set `is_established` if the other node has been up for a while. Such a node might not be testing the path at the same time.
     pub fn new(now: Duration, rest: Duration, is_old: bool) -> Self {
         Self {
             due: now,
@@ -98,7 +98,7 @@ impl Check {
         self.rest = rest;
     }
 
-    /// Whether the path is broken, or at least `ASKS` requests in a row got no answer.
+    /// Whether the path is broken, or at least `ASKS` consecutive requests got no response.
     pub fn is_suspect(&self) -> bool {
         self.broken.is_some() || self.asked >= ASKS
     }
@@ -121,7 +121,7 @@ impl Check {
         self.broken
     }
 
-    /// Returns the request that is due now, with the number of its test run. A new run uses `number`, which must never repeat.
+    /// Returns the request that is due now, with the id of its test run. A new run uses `run_id`, which must never repeat.
     pub fn poll(&mut self, now: Duration, number: u64) -> Option<(Word, u64)> {
         if now < self.due {
             return None;

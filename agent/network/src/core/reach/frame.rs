@@ -24,9 +24,9 @@ pub enum Word {
     Answer,
     /// A request that is padded to the containers' MTU.
     AskLarge,
-    /// A small answer, which confirms that an `AskLarge` has arrived.
+    /// A small response, which confirms that a large request has arrived.
     LargeCame,
-    /// A large answer to `AskLarge`. The answer is padded to the containers' MTU.
+    /// The response to a large request. It is padded to the containers' MTU.
     AnswerLarge,
 }
 
@@ -59,7 +59,7 @@ pub struct Test {
     /// `sender` and `receiver` are node indexes.
     pub sender: u32,
     pub receiver: u32,
-    /// Identifies the test run. The requesting node chooses the number, and the answer repeats it.
+    /// Identifies the test run. The requesting node chooses the id, and the response echoes it.
     pub number: u64,
 }
 

@@ -111,7 +111,7 @@ fn while_all_is_well_nearly_nothing_is_sent() {
             .iter()
             .all(|node| node.is_complete() && node.faults(net.now).is_empty())
     );
-    // Each of the three node pairs is tested from both ends. One test takes two requests and three answers.
+    // Each of the three node pairs is tested from both ends. One test takes two requests and three responses.
     assert_eq!(net.sent, 3 * 2 * 5);
     // Neighbours are tested four times a minute.
     net.run(seconds(59), |_, _, _| false);

@@ -75,7 +75,7 @@ impl Fault {
     }
 }
 
-/// Writes the fault messages, and looks up the host names and addresses for them.
+/// Formats the fault messages, and looks up the host names and addresses for them.
 #[derive(Debug, Clone, Copy)]
 pub struct Hosts<'a> {
     pub items: &'a Items,

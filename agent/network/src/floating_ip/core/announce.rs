@@ -9,14 +9,14 @@ use std::time::Duration;
 pub const LENGTH: usize = 42;
 const BROADCAST: [u8; 6] = [0xff; 6];
 const NOBODY: [u8; 6] = [0; 6];
-/// Ethernet's type of ARP.
+/// The EtherType of ARP.
 pub const ETHERTYPE: u16 = 0x0806;
-/// Ethernet, IPv4, and the lengths of their addresses.
+/// Hardware type (Ethernet), protocol type (IPv4), and their address lengths.
 const KINDS: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 
-/// A take-over is told at once, and again for receivers that lost it or were not ready.
+/// A takeover is announced at once, and repeated for receivers that missed it or were not ready.
 const FIRST: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(20),
@@ -24,11 +24,11 @@ const FIRST: [Duration; 5] = [
     Duration::from_millis(300),
     Duration::from_millis(1000),
 ];
-/// And from then on, for switches and hosts that come back late.
+/// Interval of later announcements, for switches and hosts that come back late.
 const LATER: Duration = Duration::from_secs(4);
 const LAST: Duration = Duration::from_secs(60);
 
-/// How long after the take-over the `nth` announcement (from 0 on) is due.
+/// How long after the takeover the `nth` announcement (zero-based) is due.
 pub fn due(nth: usize) -> Option<Duration> {
     if let Some(&after) = FIRST.get(nth) {
         return Some(after);
@@ -83,7 +83,7 @@ fn checksum(bytes: &[u8]) -> u16 {
     })
 }
 
-/// The announcement in both forms: some receivers renew their entry on a request, some on a reply (RFC 5944, 4.6).
+/// Builds a gratuitous ARP in both forms: some receivers update their cache on a request, some on a reply (RFC 5944, 4.6).
 fn announcement(mac: [u8; 6], address: Ipv4Addr) -> [[u8; LENGTH]; 2] {
     [
         frame(BROADCAST, REQUEST, (mac, address), (NOBODY, address)),
@@ -91,12 +91,12 @@ fn announcement(mac: [u8; 6], address: Ipv4Addr) -> [[u8; LENGTH]; 2] {
     ]
 }
 
-/// "Who has `target`?", asked of its last known MAC or of everybody.
+/// Builds an ARP request for `target`. It is unicast to the last known MAC, or else broadcast.
 pub fn question(mac: [u8; 6], own: Ipv4Addr, target: Ipv4Addr, known: Option<[u8; 6]>) -> [u8; LENGTH] {
     frame(known.unwrap_or(BROADCAST), REQUEST, (mac, own), (NOBODY, target))
 }
 
-/// Who answers in this frame, if it is an answer.
+/// Returns the sender's addresses if the frame is an ARP reply.
 pub fn answerer(frame: &[u8]) -> Option<(Ipv4Addr, [u8; 6])> {
     let frame: &[u8; LENGTH] = frame.get(..LENGTH)?.try_into().ok()?;
     let is_reply =
@@ -162,7 +162,7 @@ mod tests {
             let mut bytes = announcement(mac, address.into())[1].to_vec();
             bytes.extend(tail);
             prop_assert_eq!(answerer(&bytes), Some((address.into(), mac)));
-            // A question is no answer.
+            // An ARP request is not a reply.
             prop_assert_eq!(answerer(&question(mac, address.into(), ADDRESS, None)), None);
         }
 

@@ -9,25 +9,24 @@ use ipnet::IpNet;
 
 use crate::core::floating_ips::Homes;
 
-/// Of ours, on the interfaces of this node: interface and address, interface and subnet.
+/// Skep's addresses and routes on this node, each with its interface index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
     pub addresses: BTreeSet<(u32, IpAddr)>,
     pub routes: BTreeSet<(u32, IpNet)>,
 }
 
-/// One change. They are made in order.
+/// One change. Changes are applied in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     AddRoute(u32, IpNet),
-    /// Adds it or lengthens its life.
+    /// Adds the address or extends its lifetime.
     Carry(u32, IpAddr),
     PutDown(u32, IpAddr),
     RemoveRoute(u32, IpNet),
 }
 
-/// What to change so that this node carries the addresses of `held` (indexes of leases) and no others. An address that
-/// is there already is renewed: by itself it goes, so that a dead agent's address does not stay.
+/// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses are renewed. They expire otherwise, so that a dead agent's address does not stay.
 pub fn changes(homes: &Homes, held: &BTreeSet<u32>, standing: &Standing) -> Vec<Change> {
     let mut wanted = Standing::default();
     for (index, home) in homes {
@@ -37,7 +36,7 @@ pub fn changes(homes: &Homes, held: &BTreeSet<u32>, standing: &Standing) -> Vec<
         if held.contains(index) {
             wanted.addresses.insert((interface.index, home.address));
         }
-        // Everywhere and beforehand: replies leave by it in the moment of a take-over.
+        // Every node installs the route in advance, because replies need it right at the takeover.
         wanted
             .routes
             .extend(interface.route.map(|subnet| (interface.index, subnet)));
@@ -119,7 +118,7 @@ mod tests {
             let mut fresh = Standing::default();
             apply(&mut fresh, &changes(&wanted, &held, &Standing::default()));
             prop_assert_eq!(&standing, &fresh);
-            // Then only lives are lengthened.
+            // A second run only extends the lifetimes.
             let again = changes(&wanted, &held, &standing);
             prop_assert!(again.iter().all(|change| matches!(change, Change::Carry(..))));
             prop_assert_eq!(again.len(), standing.addresses.len());

@@ -7,8 +7,7 @@ use skep_model::{Items, TaskState, TaskStatus};
 
 use crate::core::tables::task_hash;
 
-/// Hashes of those tasks. Managers take a task out of the items once they know of its end. One that is to stop counts too: until it
-/// is gone, packets of its connections are sent to it.
+/// Returns the hashes of those tasks. The managers remove a task from the assignments once they know that it has ended. Tasks that are being stopped count too, because packets of their connections are sent to them until they are gone.
 pub fn ended(items: &Items, statuses: &BTreeMap<String, TaskStatus>, is_going_down: bool) -> BTreeSet<u64> {
     let running = TaskState::Running as i32;
     let ended = items.tasks.values().filter(|task| {

@@ -13,9 +13,9 @@ use ring::hmac;
 use skep_ebpf_loader::{FOREIGN_LENGTH, FOREIGN_MAGIC};
 use skep_model::Dsr;
 
-/// Between two datagrams to a node.
+/// Interval between two test datagrams to a node.
 pub const PERIOD: Duration = Duration::from_secs(5);
-/// Several of them are lost before the network is blamed.
+/// Long enough that several datagrams must be lost before the network counts as dropping them.
 const PATIENCE: Duration = Duration::from_secs(22);
 const MAGIC: u32 = u32::from_be_bytes(FOREIGN_MAGIC);
 const IP: usize = 20;
@@ -27,7 +27,7 @@ const _: () = assert!(LENGTH == FOREIGN_LENGTH);
 const UDP_PROTOCOL: u8 = 17;
 const TTL: u8 = 64;
 
-/// A datagram from `source`, which is not this node's, on the probes' port.
+/// Builds a test datagram on the probe port. `source` is not this node's address.
 pub fn packet(
     key: &hmac::Key,
     (sender, source): (u32, Ipv4Addr),
@@ -52,7 +52,7 @@ pub fn packet(
     packet
 }
 
-/// The sender of such a packet (from its IP header on) for node `own`.
+/// Verifies a test packet for node `own`, and returns its sender. `packet` starts at the IP header.
 pub fn sender(key: &hmac::Key, own: u32, packet: &[u8]) -> Option<u32> {
     let header = usize::from(packet.first()? & 0xf) * 4;
     let payload = packet.get(header + UDP..)?;
@@ -64,10 +64,10 @@ pub fn sender(key: &hmac::Key, own: u32, packet: &[u8]) -> Option<u32> {
         .flatten()
 }
 
-/// What this node has received. Times are since some moment before the first call.
+/// Tracks the received test datagrams. Times are relative to an arbitrary origin before the first call.
 #[derive(Debug, Default)]
 pub struct Foreign {
-    /// Since when a node's probes are answered without a break.
+    /// Since when each node has responded to probes without interruption.
     answering: BTreeMap<u32, Duration>,
     heard: BTreeMap<u32, Duration>,
 }
@@ -77,7 +77,7 @@ impl Foreign {
         self.heard.insert(node, now);
     }
 
-    /// The verdict, and the nodes whose datagrams do not come. `answering`: nodes whose probes do.
+    /// Returns the verdict, and the nodes whose datagrams are missing. `responsive` has the nodes that respond to probes.
     pub fn judge(&mut self, answering: &BTreeSet<u32>, now: Duration) -> (Dsr, BTreeSet<u32>) {
         self.answering.retain(|node, _| answering.contains(node));
         self.heard.retain(|node, _| answering.contains(node));
@@ -165,7 +165,7 @@ mod tests {
         );
         foreign.hear(3, seconds(24));
         assert_eq!(foreign.judge(&both, seconds(25)).0, Dsr::Works);
-        // A node that is gone says nothing about the network, and gets its time when it is back.
+        // A dead node says nothing about the network, and gets a new grace period when it returns.
         assert_eq!(foreign.judge(&BTreeSet::from([2]), seconds(41)).0, Dsr::Works);
         foreign.hear(2, seconds(60));
         assert_eq!(foreign.judge(&both, seconds(61)).0, Dsr::Works);

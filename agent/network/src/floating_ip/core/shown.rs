@@ -39,7 +39,7 @@ pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<Ad
     rows
 }
 
-/// The provider's view, as the holder reported it. `None` if no owner has an ingress hook.
+/// The provider's status, as the active node reported it. `None` if no owner has an ingress hook.
 fn provider(item: &IngressAddressItem, holder: u32) -> Option<ProviderInfo> {
     if item.provider.is_empty() {
         return None;
@@ -58,7 +58,7 @@ fn provider(item: &IngressAddressItem, holder: u32) -> Option<ProviderInfo> {
     })
 }
 
-/// RFC 3339.
+/// The time of the last takeover, in RFC 3339.
 fn since(held: &Held) -> Option<String> {
     let at = i64::try_from(held.since_unix_ms).ok()?;
     Some(Timestamp::from_millisecond(at).ok()?.to_string())

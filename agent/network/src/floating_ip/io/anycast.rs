@@ -91,7 +91,7 @@ fn route(address: Ipv4Addr) -> RouteMessage {
         .build()
 }
 
-/// `None` for other routes than those of [`route`].
+/// Returns the destination of a route built by [`route`], and `None` for any other route.
 fn destination(route: &RouteMessage) -> Option<Ipv4Addr> {
     let is_ours = route.header.protocol == RouteProtocol::Other(PROTOCOL)
         && route.attributes.contains(&RouteAttribute::Table(TABLE));

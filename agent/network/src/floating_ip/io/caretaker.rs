@@ -1,5 +1,4 @@
-//! Does the slow work of holding ingress addresses: keeps them on this node's interfaces, renews them regularly, and logs each
-//! addition and removal. An earlier agent may have marked nodes as dead in the kernel, and the caretaker also removes these marks.
+//! Does the slow part of holding floating IPs: keeps them on this node's interfaces, renews them regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,22 +17,22 @@ use crate::floating_ip::core::carry::{Change, changes};
 use crate::floating_ip::io::interfaces::Interfaces;
 use crate::io::links::LinkError;
 
-/// Addresses live three times as long.
+/// An address's lifetime is about three times this interval.
 const RENEW: Duration = Duration::from_secs(3);
-/// The kernel answers at once unless something is badly wrong.
+/// The kernel responds at once unless something is badly wrong.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// What the task listens to.
+/// The channels that the task reads.
 pub struct Sources {
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
     pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
-    /// Of the sink, in words.
+    /// Error messages from the sink.
     pub faults: mpsc::Receiver<String>,
 }
 
-/// The running task.
+/// Handle of the running task.
 #[derive(Debug)]
 pub struct Caretaker {
     stop: oneshot::Sender<bool>,
@@ -42,7 +41,7 @@ pub struct Caretaker {
 
 impl Caretaker {
     /// # Errors
-    /// When the kernel gives no socket, or the marks cannot be read.
+    /// The netlink socket cannot be opened, or the dead-node marks cannot be read.
     pub fn start(self_index: u32, sources: Sources, liveness: Liveness) -> Result<Self, crate::NetworkError> {
         let (stop, stopped) = oneshot::channel();
         let care = Care {
@@ -58,7 +57,7 @@ impl Caretaker {
         Ok(Self { stop, task })
     }
 
-    /// Puts all addresses down. `remove`: routes as well.
+    /// Removes all addresses. With `remove`, removes the routes as well.
     pub async fn stop(mut self, remove: bool) {
         if self.stop.send(remove).is_err() || timeout(GOODBYE, &mut self.task).await.is_err() {
             tracing::warn!("ingress addresses stay on the interfaces until they expire");
@@ -72,11 +71,11 @@ struct Care {
     sources: Sources,
     liveness: Liveness,
     interfaces: Interfaces,
-    /// All homes at the last look: the kernel may still have holders of their addresses.
+    /// All placements at the last refresh. The kernel's map may still have entries for their addresses.
     known: Homes,
-    /// Indexes of leases this node held when it last looked.
+    /// Indexes of the leases that this node held at the last refresh.
     own: BTreeSet<u32>,
-    /// Marks of an agent before this one, of which the probes have not said anything yet.
+    /// Nodes that a previous agent process marked as dead, and for which the probes have no result yet.
     stale: BTreeSet<u32>,
 }
 
@@ -84,7 +83,7 @@ impl Care {
     async fn run(mut self, mut stopped: oneshot::Receiver<bool>) {
         let mut renew = interval(RENEW);
         renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // A sender that is gone only leaves its last value in force.
+        // If a channel closes, its last value stays in force.
         let (mut holding, mut grounded) = (true, true);
         let remove = loop {
             tokio::select! {
@@ -111,7 +110,7 @@ impl Care {
         self.carry(&homes, &BTreeSet::new()).await;
     }
 
-    /// Learns what this node holds, and logs the changes.
+    /// Reads which addresses this node holds, and logs the changes.
     fn look(&mut self) {
         let homes = self.sources.local_ingress.borrow_and_update().homes.clone();
         for (index, old) in &self.known {
@@ -151,7 +150,7 @@ impl Care {
     }
 
     /// # Errors
-    /// The first change that was refused; the others are made.
+    /// The first change that the kernel refused. The other changes are still applied.
     async fn try_carry(&self, homes: &Homes, own: &BTreeSet<u32>) -> Result<(), LinkError> {
         let standing = self.interfaces.standing().await?;
         let mut result = Ok(());
@@ -168,7 +167,7 @@ impl Care {
         result
     }
 
-    /// A mark in the kernel outlives its agent. Once the node answers, or is marked by our own probes, it is settled.
+    /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if our own probes also find the node dead.
     fn take_marks_back(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -25,7 +25,7 @@ use crate::core::probe_keys::probe_keys;
 use crate::floating_ip::core::foreign::{Foreign, PERIOD, packet, sender};
 use crate::floating_ip::core::shown::node_name;
 
-/// Before the sockets are opened again after an error.
+/// Delay before the socket is reopened after an error.
 const PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -36,15 +36,15 @@ pub enum ForeignError {
     Receive(#[from] DatapathError),
 }
 
-/// What was found: goes into the node's description.
+/// The test's result, which goes into the node's description.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Finding {
     pub dsr: i32,
-    /// In words, where packets are dropped.
+    /// Names the nodes whose packets are dropped.
     pub text: String,
 }
 
-/// What the task works with.
+/// The task's inputs and output.
 pub struct Setup {
     pub self_index: u32,
     pub desired: watch::Receiver<Feed>,
@@ -97,7 +97,7 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), ForeignError> {
     }
 }
 
-/// Nodes that are not marked and have answered a probe.
+/// Nodes that are not marked as dead and have responded to a probe.
 fn answering(setup: &Setup) -> BTreeSet<u32> {
     let alive = setup.alive.borrow().clone();
     let rtt = setup.rtt.borrow().clone();
@@ -135,7 +135,7 @@ fn peers(items: &Items) -> impl Iterator<Item = (u32, Ipv4Addr)> {
         })
 }
 
-/// An address of the same links that is neither end's; in a swarm of two there is only the receiver's own.
+/// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's address.
 fn disguise(items: &Items, own: u32, to: u32) -> Option<Ipv4Addr> {
     let mut others = peers(items).filter(|&(node, _)| node != own && node != to);
     others.next().map(|(_, address)| address)

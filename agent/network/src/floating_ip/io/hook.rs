@@ -17,11 +17,11 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The place to which the provider routes an address.
+/// Where the provider routes an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     Here,
-    /// Has the provider's name for the place, which may be empty.
+    /// Holds the provider's name for the location, which may be empty.
     Elsewhere(String),
 }
 

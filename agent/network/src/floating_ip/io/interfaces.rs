@@ -18,12 +18,12 @@ use crate::floating_ip::core::carry::{Change, Standing};
 use crate::io::links::read::{is_of_the_swarm, read_subnet};
 use crate::io::links::{self, LinkError};
 
-/// An address nobody renews goes by itself.
+/// An address expires after this many seconds unless it is renewed.
 const LIFE_S: u32 = 10;
-/// Whatever else leads to the subnet goes first.
+/// A high metric, so that any other route to the subnet takes precedence.
 const METRIC: u32 = 4096;
 
-/// A connection to the kernel.
+/// An rtnetlink connection.
 #[derive(Debug, Clone)]
 pub struct Interfaces(Handle);
 
@@ -31,17 +31,17 @@ impl Interfaces {
     /// Call it within a tokio runtime.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// The netlink socket cannot be opened.
     pub fn open() -> Result<Self, LinkError> {
         let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
         tokio::spawn(connection);
         Ok(Self(handle))
     }
 
-    /// What of ours stands on the interfaces.
+    /// Lists Skep's floating IPs and their routes.
     ///
     /// # Errors
-    /// When a list cannot be had.
+    /// The addresses or routes cannot be listed.
     pub async fn standing(&self) -> Result<Standing, LinkError> {
         let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
         let addresses = addresses.await.map_err(links::change("list", "addresses"))?;
@@ -62,10 +62,10 @@ impl Interfaces {
         })
     }
 
-    /// Makes one change. What is there, or gone, already is fine.
+    /// Applies one change. Idempotent.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// The kernel refuses the change.
     pub async fn make(&self, change: Change) -> Result<(), LinkError> {
         let (operation, object, interface, result) = match change {
             Change::AddRoute(at, subnet) => (
@@ -100,7 +100,7 @@ impl Interfaces {
                 )
             }
         };
-        // An interface that is gone has taken all of it along.
+        // If the interface is gone, so are its addresses and routes.
         let object = format!("{object} on interface {interface}");
         gone(result, libc::ENODEV).map_err(links::change(operation, &object))
     }
@@ -116,8 +116,7 @@ impl Interfaces {
     }
 }
 
-/// By itself, not with its subnet's length: then it is never the first of its subnet, which would take the node's own
-/// addresses along when it goes (net/ipv4/devinet.c, __inet_del_ifa).
+/// Uses a host prefix instead of the subnet's, so that the address is never the subnet's primary address. Removing a primary address would also remove the node's own addresses (net/ipv4/devinet.c, __inet_del_ifa).
 fn message(at: u32, address: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = match address {
@@ -128,9 +127,9 @@ fn message(at: u32, address: IpAddr) -> AddressMessage {
     message.header.index = at;
     let mut life = CacheInfo::default();
     life.ifa_valid = LIFE_S;
-    // Deprecated from the start: the node's own connections do not leave from it.
+    // Deprecated from the start, so that the node's own connections do not use it as their source.
     life.ifa_preferred = 0;
-    // Duplicate address detection would delay a takeover, and fail while the previous holder still has the address.
+    // Duplicate address detection would delay a takeover, and fail while the previous active node still has the address.
     let mut flags = AddressFlags::Noprefixroute;
     flags.set(AddressFlags::Nodad, address.is_ipv6());
     message.attributes = vec![
@@ -167,7 +166,7 @@ fn route(at: u32, subnet: IpNet) -> RouteMessage {
     route
 }
 
-/// Those of ingress addresses, told by their metric: other routes of ours lead to containers.
+/// Parses a floating IP's route. The metric distinguishes it from Skep's routes to containers.
 fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
     let length = message.header.destination_prefix_length;
     let is_ours = message.header.protocol == RouteProtocol::Other(PROTOCOL)

@@ -1,5 +1,4 @@
-//! Reconciles floating IPs with the cloud provider. The holder of an address asks where the provider routes it, assigns it if needed,
-//! verifies the result, and retries with backoff. This file sets the intervals. `hook.rs` makes the calls.
+//! Reconciles floating IPs with the cloud provider. The active node of an address queries where the provider routes it, assigns it if needed, verifies the result, and retries with backoff. This file sets the intervals. `hook.rs` makes the calls.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +18,7 @@ use crate::floating_ip::io::hook::{HookError, Location, Provider};
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Delays between the checks after an accepted request, in seconds. The request counts as failed after the last check.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
-/// A request of the previous holder may still take effect during this time after a move.
+/// A request of the previous active node may still take effect during this time after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
 /// Rate limits are shared with the user's other tools. Hetzner allows 3,600 requests an hour.

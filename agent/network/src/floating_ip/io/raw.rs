@@ -26,18 +26,18 @@ pub enum RawError {
 pub struct RawSocket(Socket);
 
 impl RawSocket {
-    /// One that only sends.
+    /// Opens a socket that only sends.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// The socket cannot be opened.
     pub fn sender() -> Result<Self, RawError> {
         Self::open(None)
     }
 
-    /// One that hears the ARP packets of all interfaces as well.
+    /// Opens a socket that also receives the ARP packets of all interfaces.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// The socket cannot be opened.
     pub fn receiver() -> Result<Self, RawError> {
         Self::open(Some(Protocol::from(i32::from(ETHERTYPE.to_be()))))
     }
@@ -49,7 +49,7 @@ impl RawSocket {
     }
 
     /// # Errors
-    /// What the kernel refuses; a full queue is no reason to wait.
+    /// The kernel refuses the frame. A full queue is also an error: the call never blocks.
     pub fn send(&self, device: &LinkAddr, frame: &[u8]) -> Result<(), RawError> {
         match sendto(self.0.as_raw_fd(), frame, device, MsgFlags::MSG_DONTWAIT) {
             Ok(_) => Ok(()),
@@ -60,10 +60,10 @@ impl RawSocket {
         }
     }
 
-    /// The next frame's length and the index of its interface; `None`: there is none now.
+    /// Returns the next frame's length and interface index, or `None` if no frame is queued.
     ///
     /// # Errors
-    /// What the socket says.
+    /// The socket reports an error.
     pub fn receive(&self, buffer: &mut [u8]) -> Result<Option<(usize, u32)>, RawError> {
         match recvfrom::<LinkAddr>(self.0.as_raw_fd(), buffer) {
             Ok((length, from)) => {
@@ -76,7 +76,7 @@ impl RawSocket {
     }
 }
 
-/// The link-layer address of every interface, by index: what a raw packet is sent to.
+/// The link-layer address of every interface, by index, for sending raw packets.
 ///
 /// # Errors
 /// When they cannot be listed.

@@ -17,15 +17,15 @@ use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{LENGTH, answerer, question};
 use crate::floating_ip::io::raw::{RawError, RawSocket};
 
-/// By interface and address of a router: when it last answered.
+/// The time of each router's last ARP reply, by interface index and router address.
 pub type Answers = BTreeMap<(u32, Ipv4Addr), Instant>;
 
 const PERIOD: Duration = Duration::from_millis(200);
-/// Answers are read this often.
+/// Interval at which replies are read.
 const TICK: Duration = Duration::from_millis(50);
-/// Then its MAC may be another's, and everybody is asked.
+/// After this long without a reply, the router's MAC may have changed, so requests are broadcast again.
 const FORGET: Duration = Duration::from_secs(1);
-/// Before the socket is opened again after an error.
+/// Delay before the socket is reopened after an error.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
@@ -39,7 +39,7 @@ pub async fn run(
             return;
         }
         if let Err(error) = ask(&mut local_ingress, &answers).await {
-            tracing::warn!(error = %chain(&error), "the router is not asked");
+            tracing::warn!(error = %chain(&error), "cannot check the router");
             sleep(PAUSE).await;
         }
     }
@@ -52,7 +52,7 @@ fn asked(local_ingress: &LocalIngress) -> impl Iterator<Item = (&Interface, Ipv4
         .filter_map(|interface| Some((interface, interface.router?)))
 }
 
-/// While anybody is to be asked.
+/// Sends ARP requests for as long as there is a router to check.
 async fn ask(
     local_ingress: &mut watch::Receiver<Arc<LocalIngress>>,
     answers: &watch::Sender<Arc<Answers>>,
@@ -86,7 +86,7 @@ fn questions(socket: &RawSocket, local_ingress: &LocalIngress, known: &BTreeMap<
         let own = interface.own.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let frame = question(interface.mac, own, router, mac);
         if let Err(error) = socket.send(device, &frame) {
-            tracing::debug!(error = %chain(&error), %router, "the router is not asked");
+            tracing::debug!(error = %chain(&error), %router, "cannot send an ARP request to the router");
         }
     }
 }

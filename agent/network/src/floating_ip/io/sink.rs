@@ -23,16 +23,16 @@ use crate::floating_ip::io::provider::{Lease, Leases};
 use crate::floating_ip::io::raw::RawSocket;
 use crate::floating_ip::io::router::Answers;
 
-/// The router is asked several times in this time.
+/// A router that has not replied for this long counts as unreachable. Spans several requests.
 const ROUTER_SILENCE: Duration = Duration::from_millis(650);
 
-/// The sink of a node that is in a swarm.
+/// Applies the failure detector's decisions on this node.
 pub struct NodeSink {
     pub liveness: Liveness,
     pub socket: RawSocket,
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
     pub routers: watch::Receiver<Arc<Answers>>,
-    /// In words, for the log.
+    /// Error messages for the log.
     pub faults: mpsc::Sender<String>,
     /// Addresses that this node holds.
     pub announced: BTreeMap<u32, Announced>,
@@ -42,7 +42,7 @@ pub struct NodeSink {
     pub dead: BTreeSet<u32>,
 }
 
-/// How far a take-over has been told.
+/// Progress of a takeover's announcements.
 #[derive(Debug, Clone, Copy)]
 pub struct Announced {
     since: Instant,
@@ -71,7 +71,7 @@ impl Sink for NodeSink {
     fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
         let local_ingress = self.local_ingress.borrow().clone();
         let Some(home) = local_ingress.homes.get(&index) else {
-            // The managers have removed it; the caretaker has told the kernel.
+            // The managers have removed the address, and the address reconciler has removed it from the kernel's map.
             self.end_lease(index);
             self.announced.remove(&index);
             return;
@@ -101,7 +101,7 @@ impl Sink for NodeSink {
             .entry(index)
             .or_insert(Announced { since: now, times: 0 });
         let times = told.times;
-        // One announcement stands for all that are due by now.
+        // One announcement covers all that are due by now.
         while due(told.times).is_some_and(|after| told.since + after <= now) {
             told.times += 1;
         }
@@ -172,7 +172,7 @@ impl NodeSink {
     }
 
     fn fault(&self, text: String) {
-        // A full queue already holds what is wrong.
+        // If the queue is full, it already has enough errors to show the problem.
         drop(self.faults.try_send(text));
     }
 }

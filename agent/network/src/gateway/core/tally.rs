@@ -9,23 +9,22 @@ use skep_gateway::feed::{BOUNDS, Counted, Counts};
 
 mod metrics;
 
-/// What "the last minute" is.
+/// Length of the sliding window for recent requests.
 const MINUTE: Duration = Duration::from_secs(60);
-/// It goes on in steps of this length.
+/// The window advances in steps of this length.
 const STEP: Duration = Duration::from_secs(5);
-/// Routers that are remembered. If there are more, those without a request in the last minute are forgotten, and new ones are not
-/// counted if that is not enough.
+/// Max number of tracked routers. At the limit, routers without a request in the window are evicted. If that is not enough, new routers are not counted.
 const ROUTERS: usize = 10_000;
 
-/// Since the agent started.
+/// The gateway's request statistics since the agent started.
 #[derive(Debug, Default)]
 pub struct Tally {
     all: BTreeMap<Router, Counts>,
-    /// Of the last minute, oldest first, each with its beginning.
+    /// The steps of the sliding window, oldest first, each with its start time.
     recent: VecDeque<(Duration, BTreeMap<Router, Counts>)>,
 }
 
-/// Both are empty for requests that no router takes.
+/// Both fields are empty for requests that match no router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Router {
     service: String,
@@ -40,20 +39,20 @@ pub struct Row {
     pub service: String,
     /// Since the agent started.
     pub requests: u64,
-    /// In the last minute, like all that follows.
+    /// Over the last minute, as are all following fields.
     pub requests_per_second: f64,
-    /// Of 1: answers from 500 on.
+    /// Fraction (0 to 1) of responses with a 5xx status.
     pub errors: f64,
-    /// Half of the requests took at most so many seconds. None: there was none.
+    /// Median request duration in seconds. `None` if there was no request.
     pub p50: Option<f64>,
-    /// 99 of 100.
+    /// 99th percentile of the request duration, in seconds.
     pub p99: Option<f64>,
     pub received_bytes: u64,
     pub sent_bytes: u64,
 }
 
 impl Tally {
-    /// `now`: time since the machine's start, here and in [`Tally::rows`].
+    /// Adds increments. `now` is the time since boot, here and in [`Tally::rows`].
     pub fn add(&mut self, now: Duration, counted: Vec<Counted>) {
         self.recent
             .retain(|(start, _)| now.saturating_sub(*start) < MINUTE);
@@ -81,7 +80,7 @@ impl Tally {
         }
     }
 
-    /// By service and router.
+    /// Returns one row per router, sorted by service and router.
     pub fn rows(&self, now: Duration) -> Vec<Row> {
         let mut minute: BTreeMap<&Router, Counts> = BTreeMap::new();
         let recent = self.recent.iter();
@@ -112,8 +111,7 @@ fn row(router: &Router, all: &Counts, minute: &Counts) -> Row {
     }
 }
 
-/// In seconds. As `histogram_quantile` of Prometheus: within a place of the histogram, durations are taken to be spread evenly, and
-/// none is longer than the last bound.
+/// Estimates a quantile in seconds, like Prometheus's `histogram_quantile`: durations are assumed to be spread evenly within a bucket, and are capped at the last bound.
 fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     let total = sum(&counts.durations);
     let wanted = share * total as f64;
@@ -128,7 +126,7 @@ fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     (total > 0).then_some(lower)
 }
 
-/// The gateway's container is not trusted: no number of it may make the agent panic.
+/// Saturates, because the gateway's container is untrusted and its numbers must not make the agent panic.
 fn sum(counts: &[u64]) -> u64 {
     counts.iter().copied().fold(0, u64::saturating_add)
 }

@@ -11,8 +11,7 @@ use skep_orchestrator::gateway::no_network;
 
 use crate::core::records::Local;
 
-/// `items`: with endpoints that nobody can reach marked as draining. `locals`: this node's endpoints, by Engine id.
-/// `None`: this node has no task of the gateway.
+/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `items`, unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
 pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
     let gateway = items.gateways.values().next()?;
     let reach = Reach {
@@ -85,7 +84,7 @@ impl Reach<'_> {
         v4(&service.vips).map(Into::into)
     }
 
-    /// Why the gateway does not reach a service on this network; empty: it does.
+    /// Why the gateway cannot reach a service on this network. Empty if it can.
     fn obstacle(&self, name: &str, network: &str) -> String {
         if self.plugged.contains(network) {
             return String::new();
@@ -142,7 +141,7 @@ fn plugged<'a>(items: &'a Items, gateway: &str, locals: &'a BTreeMap<String, Loc
         .collect()
 }
 
-/// Tasks and plain containers that take new requests, by the id of their service or attachment, and by network.
+/// Tasks and plain containers that accept new requests, keyed by service or attachment id, and by network.
 fn endpoints(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
     let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
     for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {

@@ -22,14 +22,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::gateway::core::tally::Tally;
 
-/// Processes that are told at a time: while one takes over from another there are two for each container.
+/// Max number of connected gateway processes. During a handover there are two for each container.
 const CLIENTS: usize = 16;
-/// A process that takes no message for so long has stopped.
+/// A process that does not acknowledge a message within this time is considered hung.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Changes come in bursts.
 const GATHER: Duration = Duration::from_millis(10);
 const RETRY: Duration = Duration::from_secs(5);
-/// A line of the gateway, in bytes. It has 10,000 routers in a fifth of this.
+/// Max length of a line from the gateway, in bytes. The counters of 10,000 routers take a fifth of this.
 const LONGEST: usize = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ pub async fn run(
             return;
         }
         if let Err(error) = serve(&files, told.clone(), &tally).await {
-            tracing::warn!(error = %chain(&error), "the gateway of this node hears of no change");
+            tracing::warn!(error = %chain(&error), "cannot send configuration changes to this node's gateway");
             sleep(RETRY).await;
         }
     }
@@ -73,12 +73,12 @@ async fn serve(
                 if clients.len() < CLIENTS {
                     clients.spawn(tell(stream, news.clone(), tally.clone()));
                 } else {
-                    tracing::warn!("too many processes ask what the gateway is told");
+                    tracing::warn!("too many connections to the gateway's configuration socket");
                 }
             }
             Some(_) = clients.join_next() => {}
             gone = told.wait_for(Option::is_none) => {
-                // The node has no gateway any more, or its network ends.
+                // The node has no gateway any more, or its network is shutting down.
                 drop(gone);
                 return Ok(());
             }
@@ -89,12 +89,12 @@ async fn serve(
 fn listen(path: &PathBuf) -> io::Result<UnixListener> {
     or_empty(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
-    // The gateway is not root. Others do not get into the folder.
+    // The gateway does not run as root. The parent directory keeps other users out.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
     Ok(listener)
 }
 
-/// Tells one process of the gateway all it needs, and hears what it has counted.
+/// Sends the configuration to one gateway process, and receives its counters.
 async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, tally: watch::Sender<Tally>) {
     let (reader, writer) = stream.into_split();
     let mut client = Client {
@@ -133,7 +133,7 @@ struct Client {
 }
 
 impl Client {
-    /// Returns when the gateway works by it.
+    /// Sends the configuration, and returns once the gateway has applied it.
     async fn send(&mut self, feed: &Feed) -> io::Result<()> {
         let body = serde_json::to_vec(feed)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
@@ -143,7 +143,7 @@ impl Client {
         Ok(())
     }
 
-    /// The next word, whose counters are noted here. Nothing is lost if the caller stops waiting.
+    /// Receives the next message and records its counters. Cancel safe.
     async fn hear(&mut self) -> io::Result<Word> {
         let mut word: Word = self.reader.read().await?;
         if !word.counted.is_empty() {

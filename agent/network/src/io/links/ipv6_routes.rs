@@ -1,4 +1,4 @@
-//! Adds the IPv6 routes that lead replies from the outside back to containers.
+//! Adds the IPv6 routes that deliver replies from the outside to containers.
 
 use std::net::Ipv6Addr;
 
@@ -11,7 +11,7 @@ use crate::core::links::Link;
 use crate::io::sysctl;
 
 impl Links {
-    /// Routes `address` to the container behind `link`. An interface that is gone is fine.
+    /// Routes `address` to the container behind `link`. It is not an error if the interface no longer exists.
     ///
     /// # Errors
     /// When the kernel refuses a change. The route comes last, so its absence shows that the call must be repeated.

@@ -53,8 +53,7 @@ impl Links {
         Ok(())
     }
 
-    /// Configures the host ends of veths again if they differ from what [`Links::plug`] made. Returns the errors. Changes of neighbours
-    /// and sysctls cause no event and are slow to find, so only a `full` check looks at them.
+    /// Reconfigures the host ends of veths that differ from what [`Links::plug`] created. Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers them.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,

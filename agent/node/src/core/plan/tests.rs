@@ -138,7 +138,7 @@ impl Engine {
         plan(desired, &self.observed, self.now, 1)
     }
 
-    /// Runs until nothing is left to do; time passes where the plan waits.
+    /// Runs until nothing is left to do. Advances the clock whenever the plan waits.
     fn settle(&mut self, desired: &Desired) {
         for _ in 0..200 {
             let plan = self.plan(desired);
@@ -155,7 +155,7 @@ impl Engine {
         panic!("no fixpoint");
     }
 
-    /// At most `steps` actions, then the agent dies: what it remembers is gone.
+    /// Runs at most `steps` actions. Then the agent crashes and loses its in-memory state.
     fn interrupted(&mut self, desired: &Desired, mut steps: usize) {
         while steps > 0 {
             let plan = self.plan(desired);
@@ -241,7 +241,7 @@ proptest! {
         for (id, task) in &second.items.tasks {
             let phase = engine.phases().into_iter().find(|(t, _)| t == id).map(|(_, p)| p);
             let fits = match TaskState::try_from(task.desired_state).unwrap() {
-                // Never started, or ended already by an earlier set.
+                // The task never started, or an earlier assignment set already ended it.
                 TaskState::Ready => phase.is_some(),
                 TaskState::Running => matches!(phase, Some(Phase::Running { .. } | Phase::Exited { .. })),
                 TaskState::Remove => phase.is_none(),
@@ -276,7 +276,7 @@ proptest! {
 }
 
 proptest! {
-    /// The signal comes when the tables are without the task and its last client has left, or the service's drain time is over.
+    /// The stop signal is sent once the task has left the tables and its last client has disconnected, or when the drain time expires.
     #[test]
     fn a_stop_waits_for_the_clients(connected in 0u64..9000, patience in 0u64..9000, released in any::<bool>()) {
         let mut engine = Engine { now: 1000, connected, ..Engine::default() };
@@ -442,7 +442,7 @@ fn the_container_of_an_ended_task_stays_until_the_task_leaves_the_history() {
     engine.settle(&history);
     let ended = vec![("t".to_string(), Phase::Exited { code: 1 })];
     assert_eq!(engine.phases(), ended);
-    // The agent was away, and has no complete set yet.
+    // The agent was down, and has not received a complete assignment set yet.
     engine.interrupted(&history, 1);
     engine.settle(&Desired {
         complete: false,
@@ -453,7 +453,7 @@ fn the_container_of_an_ended_task_stays_until_the_task_leaves_the_history() {
     assert_eq!(engine.phases(), vec![]);
 }
 
-/// Its node was down for so long that the managers gave the task up.
+/// The task's node was down for so long that the managers gave up on the task.
 #[test]
 fn a_task_in_the_history_does_not_run() {
     let mut engine = Engine::default();

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 
-/// Of a certificate. The API takes no less than an hour.
+/// The lifetime of a certificate. The API accepts no less than an hour.
 const LIFE: Duration = Duration::from_secs(12);
 
 /// A manager with the task under test.
@@ -103,7 +103,7 @@ async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) ->
     joined.unwrap().running.unwrap()
 }
 
-/// Two managers, of which the second has a clock that is ahead by so many days, and for a while a disk that takes nothing.
+/// Runs two managers. The second one's clock is `ahead_days` ahead, and its disk rejects all writes for a while.
 async fn outlive_their_first_certificates(ahead_days: i64) {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let addresses = [(); 2].map(|()| free_address());
@@ -121,7 +121,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
     nodes[0].writes("before").await;
     let index = || nodes[0].manager.state().borrow().index;
     let before = index();
-    // Where a new certificate is written first.
+    // A new certificate is written to this temporary path first.
     let in_the_way = nodes[1].directory.path().join("node.crt.new");
     std::fs::create_dir(&in_the_way).unwrap();
     tokio::time::sleep(LIFE.mul_f64(0.85)).await;
@@ -149,7 +149,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
         let stored = Identity::load(node.directory.path(), None).unwrap();
         assert_ne!(stored.unwrap().cert_pem, first);
     }
-    // Each needs the other for it, by connections that were there before.
+    // A write needs both managers, and uses connections that were opened before the renewal.
     nodes[0].writes("by-one").await;
     nodes[1].writes("by-two").await;
 }
@@ -173,7 +173,7 @@ async fn so_they_do_with_a_clock_that_is_months_behind() {
 async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = first(directory.path(), free_address()).await;
-    // Nobody answers there.
+    // Nothing listens at that address.
     running.advertise = free_address().to_string();
     let view = View::new(running.identity.clone(), Managers::default(), Clock::default());
     let mut setup = Setup {

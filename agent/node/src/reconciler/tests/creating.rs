@@ -1,4 +1,4 @@
-//! Tests creates and starts that lose their answer, meet a taken name, or are overtaken by a withdrawal or a shutdown.
+//! Tests creates and starts that lose their response, hit a name conflict, or race with a withdrawal or a shutdown.
 
 use super::*;
 

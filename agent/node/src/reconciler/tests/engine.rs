@@ -30,7 +30,7 @@ type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
-    /// The container's lock is taken for ever: no call about it is answered.
+    /// The container's lock is held forever, so every call about the container hangs.
     Hangs,
     /// The start takes the lock and keeps it, as with a volume whose server is down.
     StartHangs,
@@ -48,7 +48,7 @@ pub enum Fault {
     RemoveFails,
 }
 
-/// A container has the id of its task.
+/// The fake Engine's state. A container's id is the id of its task.
 #[derive(Default)]
 pub struct Script {
     /// The exit code of each container that has exited is 137.
@@ -58,9 +58,9 @@ pub struct Script {
     pub calls: Vec<String>,
     /// The query string of the latest call, by `METHOD path`.
     pub queries: BTreeMap<String, String>,
-    /// A call has no effect and no answer while its `METHOD path` is in this set.
+    /// A call has no effect and gets no response while its `METHOD path` is in this set.
     pub held: BTreeSet<String>,
-    /// A call has its effect at once, but the answer waits while its `METHOD path` is in this set.
+    /// A call takes effect at once, but its response is delayed while its `METHOD path` is in this set.
     pub late: BTreeSet<String>,
     /// Clearing this ends the streams of events.
     pub followers: Vec<mpsc::UnboundedSender<Value>>,

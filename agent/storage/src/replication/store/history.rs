@@ -16,12 +16,12 @@ use crate::options::Options;
 use crate::replication::journal::Journal;
 use crate::replication::layout::{Head, Layout, Past, failed, remove};
 
-/// An upper bound for the bytes of a journal's frame, without its data.
+/// An upper bound for the size of a journal frame without its data, in bytes.
 const FRAME_OVERHEAD: u64 = 64;
 
 pub struct History<'a> {
     layout: &'a Layout,
-    /// The oldest state's number and [`Past::ended_s`], so that each check need not read them.
+    /// The oldest state's number and [`Past::ended_s`], cached so that each check does not have to read them.
     oldest: Option<(u64, u64)>,
 }
 
@@ -46,7 +46,7 @@ impl<'a> History<'a> {
         Ok(bytes)
     }
 
-    /// Stores the way from `new` back to the head's state, whose files are still unchanged. Returns the disk space that this takes.
+    /// Saves the undo information from `new` back to the head's state, whose files must still be unchanged. Returns the disk space that this takes.
     pub fn add(
         &self,
         head: &Head,
@@ -92,7 +92,7 @@ impl<'a> History<'a> {
                 None => self.layout.past(head.oldest)?.ended_s,
             };
             self.oldest = Some((head.oldest, ended_s));
-            // The history gives way early, so that it never makes the disk count as nearly full.
+            // History is dropped early, so that it never makes the disk count as nearly full.
             let is_short = disk_space_of(files)?.spare(options.keep_free.saturating_mul(2)) == 0;
             if !is_short && now_s() < ended_s.saturating_add(options.history.as_secs()) {
                 break;
@@ -132,7 +132,7 @@ impl<'a> History<'a> {
             true => self.layout.past(head.oldest)?.at,
             false => head.held.changed_at,
         };
-        // The head comes first, so it never names a state that has lost files. Only a completely full disk needs space before that.
+        // Write the head first, so that it never refers to a state whose files are gone. Only on a completely full disk is space freed before that.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
             Err(Error::Full { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,
@@ -163,7 +163,7 @@ fn now_s() -> u64 {
         .map_or(0, |time| time.as_secs())
 }
 
-/// The parts below `size`, sorted and without overlaps.
+/// Returns the ranges clipped to `size`, sorted and merged.
 fn merged(mut ranges: Vec<Range<u64>>, size: u64) -> Vec<Range<u64>> {
     ranges.sort_by_key(|range| range.start);
     let mut merged: Vec<Range<u64>> = Vec::new();

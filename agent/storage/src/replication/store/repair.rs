@@ -1,4 +1,4 @@
-//! Brings a copy in order before a session uses it: finishes a commit that a crash has cut short, and removes what no state needs.
+//! Recovers a standby copy before a session uses it: finishes a commit that a crash interrupted, and removes files that no state needs.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,14 +17,14 @@ use crate::receiver::apply::Target;
 use crate::replication::journal::replay;
 use crate::replication::layout::{Head, Layout, failed, remove};
 
-/// Applies the journal of the head's state, if that has not been done yet. `target` is the folder `files/`.
+/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/` directory.
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);
     if if_found(fs::metadata(&path))
         .map_err(failed("look for", &path))?
         .is_some()
     {
-        // A file that this state has removed stays as the history needs it.
+        // Skip the files that this state has removed, because the history needs them unchanged.
         replay(&path, target, |id| Ok(index.files.contains_key(&id)))?;
         target.sync()?;
         disk::remove(&path).map_err(failed("remove", &path))?;
@@ -32,7 +32,7 @@ pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) ->
     Ok(())
 }
 
-/// Returns the newest state, whose contents are in `files/` then. The caller has locked the copy.
+/// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the copy.
 pub fn for_reading(layout: &Layout, go_on: GoOn) -> Result<(Head, Index), Error> {
     let head = layout.head()?;
     let (index, files) = (layout.index(&head)?, Folder::open(&layout.files(), "target")?);
@@ -40,7 +40,7 @@ pub fn for_reading(layout: &Layout, go_on: GoOn) -> Result<(Head, Index), Error>
     Ok((head, index))
 }
 
-/// Prepares the copy for a session with its source. A damaged copy starts afresh, because the source has all data.
+/// Prepares the copy for a session with its source. A damaged copy is reset, because the source has all the data.
 pub fn for_changes(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
     disk::make_folder(&layout.files()).map_err(failed("create", &layout.files()))?;
     match check(layout, go_on) {
@@ -81,7 +81,7 @@ fn check(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
     })
 }
 
-/// A state can only be reached through all later ones, so a damaged state takes the earlier ones with it.
+/// Drops the damaged part of the history. A state can only be restored through all later ones, so all states before a damaged one are dropped too.
 fn without_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
     let mut kept = Head {
         oldest: head.number,
@@ -107,7 +107,7 @@ fn without_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
 fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> Result<(), Error> {
     let found = if_found(fs::metadata(&path)).map_err(failed("look at", &path))?;
     match found.filter(|found| found.len() == size) {
-        // `unpack` has linked the file into a volume, whose data must not change.
+        // `unpack` has hard-linked the file into a volume, whose data must not change. Replace the link with a copy.
         Some(found) if found.nlink() > 1 => {
             let draft = layout.0.join("draft");
             let copied = duplicate(&path, &draft).and_then(|file| file.sync_all());
@@ -120,7 +120,7 @@ fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> R
             "{} is missing or has a wrong size",
             path.display()
         ))),
-        // Nothing of a first copy is synced. The session compares the contents.
+        // An incomplete first copy is never synced, so files may be missing. The session compares the contents anyway.
         None => {
             let file = File::options()
                 .write(true)
@@ -140,7 +140,7 @@ pub fn duplicate(from: &Path, to: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-/// Fills an empty file. Holes stay holes, and the kernel shares blocks where the file system can.
+/// Copies a file's contents into an empty file. Holes are preserved, and the kernel shares blocks where the file system supports that.
 pub fn copy_contents(from: &Path, mut copy: &File) -> io::Result<()> {
     let mut original = &File::open(from)?;
     let size = original.metadata()?.len();

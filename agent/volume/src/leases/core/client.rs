@@ -1,7 +1,6 @@
 //! The watchdog's side of one lease: decides until when the tasks may run.
 //!
-//! A renewal counts from the moment when it was *sent*, and ends well before the wait. The witness counts its silence from the moment
-//! when the renewal *arrived*. So the tasks are frozen before that witness may vote, however late packets are.
+//! A renewal counts from the moment when it was *sent*, and expires well before the failover delay ends. The witness measures that delay from the moment when the renewal *arrived*. So the tasks are frozen before that witness may vote, however late packets are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,14 +9,14 @@ use skep_model::LeaseItem;
 
 use super::message::{Kind, Message};
 
-/// The tasks freeze this long before a witness may vote, and a hundredth of the wait more for clocks that run apart.
+/// The tasks freeze this long before a witness may vote, plus 1 % of the failover delay for clock drift.
 const MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Run,
     Freeze,
-    /// A copy has taken over. The tasks must not even shut down, because clients could reach them meanwhile.
+    /// A standby has taken over. The tasks must not even shut down gracefully, because clients could reach them meanwhile.
     Kill,
 }
 
@@ -27,7 +26,7 @@ pub struct LeaseClient {
     /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the tasks run without a lease,
     /// and no vote counts.
     armed: Option<u64>,
-    /// For each witness, when the newest renewal was sent that it has granted in this epoch.
+    /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,
     refusals: BTreeSet<String>,
     /// The end of the lease from an earlier epoch. It counts only until this epoch is granted.
@@ -51,12 +50,12 @@ impl LeaseClient {
         &self.item
     }
 
-    /// The caller stores this before the managers hear of it.
+    /// The caller must store this before reporting it to the managers.
     pub fn armed(&self) -> Option<u64> {
         self.armed
     }
 
-    /// Follows the managers. An older epoch changes nothing.
+    /// Applies the lease's assignment from the managers. An older epoch is ignored.
     pub fn adopt(&mut self, item: &LeaseItem) {
         if item.terms.epoch > self.item.terms.epoch {
             self.inherited = self.until();
@@ -97,7 +96,7 @@ impl LeaseClient {
         }
     }
 
-    /// When the newest renewal was sent that half of the witnesses have granted.
+    /// The send time of the newest renewal that half of the witnesses have granted.
     pub fn renewed_at(&self) -> Option<Duration> {
         let mut times: Vec<Duration> = self.grants.values().copied().collect();
         times.sort_by_key(|time| std::cmp::Reverse(*time));

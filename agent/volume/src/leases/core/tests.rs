@@ -1,8 +1,6 @@
-//! A simulation of one lease, with the managers' real rules: one-way cuts, late packets, pauses, restarts, clocks that jump or run apart,
-//! managers that are wrong about who is down, and changes of the wait and of the witnesses.
+//! Simulates one lease with the managers' real rules. The faults are one-way partitions, late packets, pauses, restarts, clock jumps and drift, managers that are wrong about which nodes are down, and changes of the failover delay and of the witnesses.
 //!
-//! The invariant: while a copy may be taking over, the tasks on the source do not run. The only exception is a machine whose clock stood
-//! still during a pause. It may run until it hears its witnesses.
+//! The invariant: while a standby may be taking over, the tasks on the source do not run. The only exception is a machine whose clock stopped during a pause. It may run until its witnesses respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +45,7 @@ struct Host {
     clock: Duration,
     /// In thousandths.
     speed: u32,
-    /// The step at which a pause ends, and whether the clock stands still meanwhile.
+    /// The step at which a pause ends, and whether the clock is stopped until then.
     pause: Option<(usize, bool)>,
     item: (u64, Option<LeaseItem>),
     witness: Witness,
@@ -66,7 +64,7 @@ struct Sim {
     cuts: BTreeSet<(usize, usize)>,
     posts: BTreeMap<(usize, u64), Post>,
     client: Option<LeaseClient>,
-    /// The source's clock has stood still, and the source has not been in touch with all witnesses for a second since.
+    /// The source's clock has stopped, and the source has not yet been in contact with all witnesses for a second since then.
     excuse: Option<usize>,
     is_calm: bool,
 }
@@ -280,7 +278,7 @@ impl Sim {
                 status,
             }));
         }
-        // Each node gets its items again now and then, as after a new session.
+        // Each node occasionally gets its assignments again, as after a new session.
         let (managers, index) = (self.hosts.len(), self.step as u64 + 1);
         let to = self.step % managers;
         let item = items::items(&self.state, &name(to)).leases.into_values().next();
@@ -416,7 +414,7 @@ impl Sim {
     }
 }
 
-/// Returns whether a copy has ever taken over. The error is the step at which two tasks could run.
+/// Returns whether a standby ever took over. The error is the step at which two tasks could run.
 fn run(seed: u64, bug: Bug) -> Result<bool, usize> {
     let (mut sim, mut has_taken_over) = (Sim::new(seed, bug), false);
     sim.is_calm = false;

@@ -11,7 +11,7 @@ pub struct Witness {
     id: String,
     /// When each lease was last granted. A witness that has just started must assume that it has just granted all of them.
     granted_at: BTreeMap<String, Duration>,
-    /// For each lease, the newest epoch that this witness has voted against. The caller stores this before the managers hear of a vote.
+    /// For each lease, the newest epoch that this witness has voted against. The caller must store this before reporting a vote to the managers.
     pub votes: BTreeMap<String, u64>,
 }
 
@@ -24,7 +24,7 @@ impl Witness {
         }
     }
 
-    /// A renewal of an epoch that this witness has not heard of yet is granted, too. That can only delay a vote.
+    /// Also grants the renewal of an epoch that this witness does not know yet. That can only delay a vote.
     pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
         if request.kind() != Kind::Renew || request.witness_id != self.id {
             return None;
@@ -42,7 +42,7 @@ impl Witness {
         })
     }
 
-    /// Votes if the managers ask for it and the lease was not granted for the whole wait. Also refuses a lease that is lost.
+    /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also refuses a lease that is lost.
     pub fn consider(&mut self, item: &LeaseItem, now: Duration) {
         let granted_at = *self.granted_at.entry(item.terms.id.clone()).or_insert(now);
         let is_silent =
@@ -53,7 +53,7 @@ impl Witness {
         }
     }
 
-    /// For how long this witness has not granted the lease, at least.
+    /// A lower bound for the time since this witness last granted the lease.
     pub fn silence(&self, id: &str, now: Duration) -> Duration {
         self.granted_at
             .get(id)

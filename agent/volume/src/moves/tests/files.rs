@@ -1,5 +1,4 @@
-//! Tests how `store.rs` puts copies in place and retains data, with real folders. Each step is broken off at every question to
-//! Docker, and is then repeated or undone.
+//! Tests how `store.rs` installs copies and retains data, with real directories. Each step is interrupted at every Docker request, and is then repeated or undone.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +22,7 @@ struct Node {
     root: TempDir,
     store: Store,
     item: MoveItem,
-    /// Docker fails to answer once when this reaches 0.
+    /// One Docker request fails when this reaches 0.
     answers: Arc<AtomicIsize>,
 }
 

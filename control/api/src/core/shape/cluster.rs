@@ -49,7 +49,7 @@ impl From<&skep_model::Cluster> for ClusterInfo {
     }
 }
 
-/// The root that is trusted, and the subject and public key of the one that signs, as DER in base64.
+/// Builds `TLSInfo`: the trusted root, and the issuer's subject and public key as base64-encoded DER.
 pub fn tls_info(root: &str, issuer: &str) -> Value {
     let mut info = json!({"TrustRoot": root});
     if let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(issuer.as_bytes())

@@ -7,7 +7,7 @@ use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::time;
 
-/// All addresses, in the order in which they were made.
+/// All addresses, in order of creation.
 pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
     let behind = Behind::read(state);
     let mut records: Vec<&IngressAddress> = state.ingress_addresses.values().map(|a| &**a).collect();

@@ -1,8 +1,7 @@
 //! The members of a network in `docker network inspect`: its nodes (`Peers`), its services and tasks (`--verbose`), and the number of
 //! used addresses (`Status`). The other fields are in `api/core/shape/network.rs`.
 //!
-//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows the members only for networks that the
-//! answering node uses. Skep shows them for all networks.
+//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows the members only for networks that the responding node uses. Skep shows them for all networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use skep_model::{Address, Network, Node, NodeState, PublishMode, Service, Task, 
 use skep_orchestrator::address::AddressBook;
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
 
-/// Adds the members that the network has to what is answered of it.
+/// Adds the network's members to its inspect response.
 pub fn add(state: &ClusterState, network: &Network, verbose: bool, answer: &mut Value) {
     let peers = peers(state, network);
     if !peers.is_empty() {
@@ -23,7 +22,7 @@ pub fn add(state: &ClusterState, network: &Network, verbose: bool, answer: &mut 
     }
 }
 
-/// Of each subnet: addresses that are taken or nobody's to have, and those left to give. What rests counts as left.
+/// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count as available.
 pub fn status(state: &ClusterState, network: &Network) -> Value {
     let mut book = AddressBook::new(state, Timestamp::MAX);
     let subnets = book.usage(network).into_iter().map(|usage| {
@@ -44,7 +43,7 @@ fn underlay(node: &Node) -> &str {
     }
 }
 
-/// Nodes that host the network; published ports are everybody's.
+/// The nodes that host the network. All nodes host the ingress network.
 fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
     let network_id = network.id.as_str();
     let tasks = state.tasks.values();
@@ -64,7 +63,7 @@ fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
         .collect()
 }
 
-/// By name; containers of users stand under no name, as in Swarm.
+/// The network's services by name. Plain containers are listed under the empty name, as in Swarm.
 fn services(state: &ClusterState, network: &Network) -> Map<String, Value> {
     let bare = |address: &Address| address.ip().to_string();
     let mut tasks: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
@@ -113,7 +112,7 @@ fn services(state: &ClusterState, network: &Network) -> Map<String, Value> {
     described.collect()
 }
 
-/// Ports of the routing mesh, which belong to its network.
+/// The service's ports in the routing mesh. Only the ingress network lists them.
 fn ports(service: &Service, network: &Network) -> Vec<String> {
     if !network.spec.ingress || !uses_ingress(&service.ports) {
         return Vec::new();

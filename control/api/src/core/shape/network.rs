@@ -15,7 +15,7 @@ pub fn driver_of(network: &NetworkItem) -> &str {
     }
 }
 
-/// The answer of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the Engine lists them.
+/// The response of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the Engine lists them.
 pub fn inspect(network: &NetworkItem, containers: Option<&Value>) -> Value {
     let is_overlay = !network.is_node_local();
     // A node-local network has its options and subnets on each node, not in the swarm.
@@ -66,7 +66,7 @@ pub struct SwarmNetwork {
     ipam_options: IpamOptions,
 }
 
-/// moby api/types/swarm/network.go NetworkSpec. Its members have other names than those of `/networks/create`.
+/// moby api/types/swarm/network.go NetworkSpec. Its field names differ from those of `/networks/create`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Spec {
@@ -97,7 +97,7 @@ struct IpamOptions {
     configs: Vec<Subnet>,
 }
 
-/// An [`IpamConfig`] whose members have other names.
+/// An [`IpamConfig`] with different field names.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Subnet {

@@ -22,7 +22,7 @@ pub struct NodeShape<'a> {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
-    /// Only for a node that came from Docker Swarm and whose host can join now: the role that the host gets.
+    /// The role that the host will get. Only set for a node migrated from Docker Swarm whose host can join now.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaited_as: Option<&'static str>,
 }
@@ -100,7 +100,7 @@ impl TlsInfos {
         }
     }
 
-    /// What the node trusts and who signed its certificate. `node ls` calls the node ready when both are the swarm's.
+    /// The node's trusted root and issuer. `node ls` shows the node as ready when both are the swarm's.
     fn of_node(&self, node: &skep_model::Node) -> &Value {
         match &self.rotated {
             Some((digest, info)) if *digest == node.issuer_digest => info,
@@ -110,7 +110,7 @@ impl TlsInfos {
     }
 }
 
-/// What is wrong with the node, in words.
+/// Describes the node's problems.
 pub fn message(node: &skep_model::Node, overlaps: Vec<String>) -> String {
     let said = (!node.message.is_empty()).then(|| node.message.clone());
     let clock = clock::text(node.clock_ahead_s).map(|text| format!("its clock is {text}"));
@@ -119,7 +119,7 @@ pub fn message(node: &skep_model::Node, overlaps: Vec<String>) -> String {
     wrong.collect::<Vec<_>>().join("; ")
 }
 
-/// `manager` is what Raft says of a manager node, `notes` are added to the node's message.
+/// `manager` is the Raft status of a manager node. `notes` are appended to the node's message.
 pub fn node_shape<'a>(
     node: &skep_model::Node,
     tls: Option<&'a TlsInfos>,

@@ -16,7 +16,6 @@ pub struct PayloadShape {
     spec: PayloadSpec,
 }
 
-/// A config with its data, a secret without.
 pub fn payload_shape(kind: PayloadKind, payload: &Payload) -> PayloadShape {
     let spec = payload.spec.clone();
     PayloadShape {

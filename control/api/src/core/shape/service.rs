@@ -71,8 +71,7 @@ pub struct UpdateStatus {
 
 impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
     fn from(service: &'a skep_model::Service) -> ServiceShape<'a> {
-        // What has neither a port nor a virtual address has no endpoint that could be allocated (swarmkit
-        // manager/allocator/network.go): Swarm shows an empty one, whatever its mode.
+        // A service without ports or virtual IPs has no endpoint to allocate (swarmkit manager/allocator/network.go). Swarm shows an empty one, whatever its mode.
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
         let allocated = !service.ports.is_empty() || has_vips;
         ServiceShape {
@@ -116,8 +115,7 @@ impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
     }
 }
 
-/// Of a service that runs by a schedule. The docker CLI waits until a new service runs or a job is done, unless its update is
-/// complete: it would wait until the next run.
+/// The update status of a scheduled service, which is always "completed". Otherwise the docker CLI would wait until the service runs or the job is done, that is, until the next run.
 fn scheduled(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
     let since = time(service.meta.created_at);
     let runs = cron.running().next().map_or("does not run now", |_| "runs now");

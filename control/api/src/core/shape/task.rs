@@ -72,12 +72,12 @@ struct NetworkAttachment {
     addresses: Vec<String>,
 }
 
-/// Words that the filter `desired-state` takes (`allocated` exists in the API only).
+/// Whether the filter `desired-state` accepts this value. `allocated` exists only in the API.
 pub fn is_task_state(text: &str) -> bool {
     text == "allocated" || TaskState::WORDS.iter().any(|(_, word)| *word == text)
 }
 
-/// An attachment whose network is gone meanwhile is left out.
+/// Omits attachments whose network has been removed.
 pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
     let attachments = task.networks.iter().filter_map(|attachment| {
         let id = &attachment.network_id;
@@ -94,7 +94,7 @@ pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
         id: task.id.clone(),
         meta: MetaShape::from(&task.meta),
         labels: Labels::new(),
-        // Of a service Swarm shows the runtime, of a task it does not (moby daemon/cluster/convert/task.go).
+        // Swarm shows the runtime for a service, but not for a task (moby daemon/cluster/convert/task.go).
         spec: TaskSpec {
             runtime: String::new(),
             ..TaskSpec::clone(&task.spec)
@@ -130,7 +130,7 @@ fn container_status(status: &skep_model::TaskStatus) -> Option<ContainerStatus> 
     })
 }
 
-/// Of a task that left the data of its local volumes behind, it says so.
+/// The task's status message, with a note if the data of its local volumes is on another node.
 fn message(state: &ClusterState, task: &skep_model::Task) -> String {
     let message = &task.status.message;
     if task.node_id.is_empty() || task.volume_node.is_empty() || task.volume_node == task.node_id {

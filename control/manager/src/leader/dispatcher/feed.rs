@@ -1,5 +1,4 @@
-//! Sends each node in session what has changed in its items, in rounds. Paces the rounds, and limits how many nodes get their complete
-//! set at a time. `swarm/src/core/assign/catalog.rs` keeps the items.
+//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes get their complete set at a time. `swarm/src/core/assign/catalog.rs` holds the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use super::{Dispatcher, heartbeat_period};
 use crate::leader::progress::release;
 use crate::rpc::wire::ManagerMessage;
 
-/// When to look again at a node that had to wait.
+/// The delay before retrying a node that had to wait.
 const RETRY: Duration = Duration::from_millis(50);
 /// A round is followed by a pause of this length for each session, and by [`PAUSE_OF_MESSAGE`] for each message. In a large and busy
 /// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
@@ -25,9 +24,9 @@ const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A round yields its thread after serving so many nodes. On a busy leader, each yield waits for all other work that is due.
+/// A round yields its thread after serving this many nodes. On a busy leader, each yield waits for all other work that is due.
 const NODES_OF_TURN: usize = 16;
-/// The most complete sets that are sent at a time. A set lists all nodes, and stays in the leader's memory until its node has read it.
+/// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until its node has read it.
 pub const COMPLETE_SETS: usize = 128;
 /// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
@@ -37,7 +36,7 @@ struct Feed {
     state: Arc<ClusterState>,
     catalog: Catalog,
     released: BTreeSet<String>,
-    /// The items that each session was sent, by session id. A session is absent until it has got its complete set.
+    /// The assignments sent to each session, by session id. A session is absent until its complete set has been sent.
     sent: BTreeMap<u64, Sent>,
 }
 
@@ -55,7 +54,7 @@ struct Listener {
     session: u64,
     /// See [`crate::leader::progress::Progress::clean`].
     clean: u64,
-    /// False: the node has not taken what waits for it.
+    /// False if the session's message queue is full.
     has_room: bool,
 }
 
@@ -64,11 +63,11 @@ struct Listener {
 struct Round {
     sessions: u32,
     messages: u32,
-    /// A node has to wait for its items.
+    /// A node has to wait for its assignments.
     is_unfinished: bool,
 }
 
-/// Dispatches at every change of the state, of the sessions and of what they acknowledged. Runs while this manager leads.
+/// Runs a round whenever the state, the sessions or their acknowledgements change. Runs while this manager leads.
 pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Arc<ClusterState>>) {
     let mut feed = Feed::default();
     loop {
@@ -115,8 +114,7 @@ impl Feed {
                 dispatcher.send(listener, self.state.index, None);
                 continue;
             }
-            // A node that is not in the state was removed; an empty set would make it stop everything. A node whose first session
-            // the state does not know yet is told no keys: when that node is gone, nobody would know that it has them.
+            // Skip a node that was removed from the state: an empty set would make it stop everything. Also skip a node whose first session is not in the state yet: if it then left, nobody would know that it has the keys.
             if !self
                 .state
                 .nodes
@@ -130,7 +128,7 @@ impl Feed {
                 continue;
             }
             complete_sets += usize::from(sent.is_none());
-            // A complete set is enough work for a whole turn.
+            // Always yield after a complete set.
             served += if sent.is_none() { NODES_OF_TURN } else { 1 };
             self.tell(dispatcher, listener, &mut round);
             if served >= NODES_OF_TURN {
@@ -148,7 +146,7 @@ impl Feed {
         round
     }
 
-    /// Releases the tasks that all nodes have taken out of their tables. Returns whether anything has changed.
+    /// Releases the tasks that all nodes have removed from their tables. Returns whether anything has changed.
     fn release(&mut self, clean: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
         let has_changed = release(&mut self.released, withdrawn, clean);
@@ -199,7 +197,7 @@ impl Feed {
 }
 
 impl Dispatcher {
-    /// Takes over the heartbeat period, and forgets the nodes that were removed.
+    /// Adopts the state's heartbeat period, and forgets the nodes that were removed.
     fn follow(&self, old: &ClusterState, state: &ClusterState) {
         let mut inner = self.inner.lock();
         inner.beat(heartbeat_period(state));
@@ -223,7 +221,7 @@ impl Dispatcher {
         listeners.collect()
     }
 
-    /// The digest in the session's first greeting. Empty if the session has ended.
+    /// The digest in the session's first status. Empty if the session has ended.
     fn peers_digest(&self, listener: &Listener) -> Vec<u8> {
         let inner = self.inner.lock();
         let session = inner
@@ -233,8 +231,7 @@ impl Dispatcher {
         session.map_or_else(Vec::new, |session| session.peers_digest.clone())
     }
 
-    /// Sends the message, if there is one, and records that the node has been told the state at `index`. Returns false if the session
-    /// has ended or its queue is full.
+    /// Sends the message, if there is one, and records that the node was sent the state at `index`. Returns false if the session has ended or its queue is full.
     fn send(&self, listener: &Listener, index: u64, message: Option<Assignments>) -> bool {
         let mut inner = self.inner.lock();
         let session = inner.sessions.get_mut(&listener.node_id);

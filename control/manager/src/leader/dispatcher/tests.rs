@@ -39,7 +39,7 @@ fn a_copied_disk_takes_no_session_from_its_original() {
             .map(|opened| opened.is_some())
     };
     assert_eq!(open(away), Ok(true));
-    // The original takes over, and keeps its place; its agent may restart.
+    // The original takes over and keeps its session. Its agent may restart.
     assert_eq!(open(home), Ok(true));
     assert_eq!(open(home), Ok(true));
     let text = open(away).unwrap_err().to_string();
@@ -82,7 +82,7 @@ async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
 #[tokio::test]
 async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
     let (dispatcher, mut news) = leading(1);
-    // The greeting of the session fills the queue, and a second greeting waits for room.
+    // The session's first node status fills the queue, and a second one waits for free capacity.
     let session = open(&dispatcher);
     let mut waiting =
         std::pin::pin!(dispatcher.hear("n1", session.id, AgentMessage::Status(NodeStatus::default())));

@@ -1,25 +1,23 @@
-//! Gives nodes more time for their heartbeats when the leader itself may be the reason for their silence. A wrong verdict moves all
-//! tasks of a node, and so adds work to a leader that has too much already.
+//! Gives nodes more time for their heartbeats when the leader itself may be the reason for their silence. Wrongly marking a node as down moves all its tasks, which adds work to an already overloaded leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time between two looks at the nodes.
+/// The interval between liveness checks.
 pub const LOOK: Duration = Duration::from_millis(200);
-/// A longer gap between two looks means that this manager is short of CPU time. Heartbeats are then delayed just as long.
+/// A longer gap between two ticks means that this manager is short of CPU time. Heartbeats are then delayed just as long.
 const STALL: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
 const STOOD_STILL: Duration = Duration::from_secs(5);
-/// The most stalls that are remembered.
 const STALLS: usize = 256;
 /// A late node gets this much more time for each other node that is late too. So a new leader needs to open only 20 sessions a second.
 const FOR_EACH_OTHER: Duration = Duration::from_millis(50);
 
-/// Tracks when this manager could not hear heartbeats. The silence of that time says nothing about the nodes.
+/// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the nodes.
 pub struct Awake {
-    /// The end of the last long stop.
+    /// The end of the last suspension.
     since: Instant,
     looked: Instant,
     /// The end and the length of each stall, oldest first.
@@ -35,7 +33,6 @@ impl Awake {
         }
     }
 
-    /// Records a look at the time `now`.
     pub fn look(&mut self, now: Instant) {
         let gap = now.duration_since(std::mem::replace(&mut self.looked, now));
         if gap > STOOD_STILL {
@@ -52,7 +49,7 @@ impl Awake {
         }
     }
 
-    /// Records a look after each [`LOOK`]. Never returns.
+    /// Ticks every [`LOOK`]. Never returns.
     pub async fn keep_looking(&mut self) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -60,7 +57,7 @@ impl Awake {
         }
     }
 
-    /// For how long this manager has listened between `heard` and the last look.
+    /// The time between `heard` and the last tick, without this manager's stalls.
     pub fn listened_since(&self, heard: Instant) -> Duration {
         let heard = heard.max(self.since);
         let stalls = self.stalls.iter().rev().take_while(|(end, _)| *end > heard);
@@ -78,14 +75,14 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// Takes the ids of all nodes that are late now.
+    /// `late` holds the ids of all nodes that are late now.
     pub fn note(&mut self, late: &[&String]) {
         let now = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let most = |id: &String| self.others.get(id).map_or(now, |before| now.max(*before));
         self.others = late.iter().map(|id| (id.to_string(), most(id))).collect();
     }
 
-    /// The node's additional time. That time does not shrink when the other nodes come back, so the last node has as much as the first.
+    /// The node's extra time. It does not shrink when other nodes come back, so the last node gets as much as the first.
     pub fn grace(&self, node_id: &str) -> Duration {
         FOR_EACH_OTHER * self.others.get(node_id).copied().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Tests the loops that finish a change of the probe key, of the root certificate, or of the swarm's level.
+//! Tests the loops that finish a rotation of the probe key or the root certificate, or raise the swarm's feature level.
 
 use skep_orchestrator::root;
 

@@ -1,4 +1,4 @@
-//! Tests when the planner's loop proposes, rests, retries and slows down.
+//! Tests when the planner's loop proposes, idles, retries and slows down.
 
 use super::*;
 use crate::leader::planner::plan_and_propose;

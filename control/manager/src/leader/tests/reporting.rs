@@ -4,7 +4,7 @@ use super::*;
 use crate::leader::reports;
 use crate::rpc::wire::Report;
 
-/// Two sessions whose greetings are recorded and no longer count as proposals.
+/// Opens two sessions. Their first node statuses are already recorded, and do not count as proposals.
 async fn reporting() -> (Leader, Session, Session) {
     let leader = Leader::of(&["a", "b"]);
     tokio::spawn(reports::propose(

@@ -17,12 +17,12 @@ use crate::raft::record::*;
 use crate::raft::seal::{SealError, Sealer};
 use crate::raft::types::*;
 
-/// For users, whatever of the store is missing or damaged.
+/// Advice for users when any part of the store is missing or damaged.
 pub const WAY_BACK: &str = "Nothing was changed. Put it back from a backup; or, if there are other managers, have one demote this node and promote it again";
 pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 pub(super) const LOG_NAME: &str = "log";
-/// Names in `meta`; also the table names that those records are sealed for.
+/// Keys in `meta`. They are also the table names to which those records' encryption is bound.
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
@@ -86,15 +86,15 @@ pub(super) fn database<E: Into<redb::Error>>(operation: &'static str) -> impl Fn
     }
 }
 
-/// What writer, readers and store share.
+/// The state shared by the writer, the readers and the store.
 pub(super) struct Shared {
     pub(super) database: Database,
     pub(super) sealer: Arc<Sealer>,
     /// Entries that were handed to the writer and are not on disk yet.
     pub(super) pending: RwLock<BTreeMap<u64, LogEntry>>,
-    /// Written with the next commit: losing it costs nothing but a later start of apply.
+    /// The commit index, written with the next transaction. Losing it only delays apply after a restart.
     pub(super) committed: Mutex<Option<LogId>>,
-    /// The last entry that was appended, on disk or not; one that was truncated counts until another takes its place.
+    /// The last appended entry, on disk or not. A truncated entry counts until another replaces it.
     pub(super) tip: Mutex<Option<LogId>>,
     pub(super) sizes: Mutex<Sizes>,
     /// Stops the manager when a write fails.
@@ -115,7 +115,7 @@ impl Delay {
             .store(delay.as_millis() as u64, std::sync::atomic::Ordering::Release);
     }
 
-    /// Blocks for that long, or until it is made shorter.
+    /// Blocks for the delay, or less if the delay is shortened in the meantime.
     pub(super) fn wait(&self) {
         let start = tokio::time::Instant::now();
         while start.elapsed().as_millis() < u128::from(self.0.load(std::sync::atomic::Ordering::Acquire)) {
@@ -129,9 +129,7 @@ pub(super) type Bounds = (Bound<u64>, Bound<u64>);
 impl Shared {
     /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
     ///
-    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages
-    /// in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would take a damaged last commit
-    /// for an unfinished commit, and drop acknowledged entries without a word.
+    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would mistake a damaged last commit for an unfinished one, and silently drop acknowledged entries.
     pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
         let mut transaction = self.database.begin_write().map_err(database("begin a write"))?;
         transaction.set_two_phase_commit(true);
@@ -146,7 +144,7 @@ impl Shared {
         *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
     }
 
-    /// Makes the tables of a new log; in an old one the birth record proves that the file is this node's.
+    /// Creates the tables of a new log. In an existing log, the `BIRTH` record proves that the file belongs to this node.
     pub(super) fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
         let transaction = self.begin()?;
         {
@@ -179,7 +177,7 @@ impl Shared {
         transaction.commit().map_err(database("commit the tables"))
     }
 
-    /// Opens every record and looks for holes.
+    /// Decrypts every record, and checks for gaps.
     pub(super) fn check(&self) -> Result<(), LogError> {
         self.meta::<VoteRecord>(VOTE)?;
         let purged = self.meta::<LogIdRecord>(PURGED)?;
@@ -248,7 +246,7 @@ impl Shared {
             .transpose()
     }
 
-    /// Stops before the first entry that does not fit into `limit` bytes, without opening that entry. Blocking.
+    /// Reads stored entries. Stops before the first one that exceeds `limit` bytes, without decrypting it. Blocking.
     pub(super) fn stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
         let rows = log.range::<u64>(bounds).map_err(database("read entries"))?;

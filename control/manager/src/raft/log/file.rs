@@ -15,7 +15,7 @@ pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
 
 /// Opens an existing log, and checks every page.
 pub(super) fn open(path: &Path) -> Result<Database, LogError> {
-    // The last process may have died between a rename in this folder and the folder's fsync. This process will rely on what it sees.
+    // The last process may have died between a rename in this directory and the directory's fsync. This process will rely on what it sees.
     disk::sync_name(path).on_file("sync the folder of", path)?;
     database(path)
 }

@@ -30,8 +30,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Appends a membership of this member alone, in a term of its own. What the log holds counts as committed from then
-    /// on, and no other member is asked (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
+    /// Appends a membership with only this member, in a new term. The whole log then counts as committed, without asking other members (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
     pub fn go_on_alone(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
         let vote = self.vote()?;
         let last = self.state()?.last_log_id;
@@ -54,11 +53,9 @@ impl LogStore {
         Ok(())
     }
 
-    /// Prepares the vote for a start, before a Raft core reads it. `known` is what this manager is known to have voted for,
-    /// whatever the store says.
+    /// Prepares the vote at startup, before the Raft core reads it. `known` is a vote that this manager is known to have cast, whatever the store says.
     ///
-    /// A leader begins as a follower: it may have lost entries that it sent before they were on its own disk, and would
-    /// write others under the same ids. Blocking.
+    /// A former leader restarts as a follower. It may have lost entries that it sent before they reached its own disk, and would write different ones under the same ids. Blocking.
     pub fn step_down(&self, raft_id: u64, known: Option<Vote>) -> Result<(), LogError> {
         let stored = self.vote()?;
         let higher = known.filter(|known| stored.is_none_or(|stored| known.leader_id > stored.leader_id));

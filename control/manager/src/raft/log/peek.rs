@@ -8,7 +8,7 @@ use super::LogError;
 use super::disk::Shared;
 use crate::raft::types::*;
 
-/// Sees nothing once the store is closed.
+/// Returns no data once the store is closed.
 #[derive(Clone)]
 pub struct Peek(Weak<Shared>);
 
@@ -17,7 +17,7 @@ impl Peek {
         Peek(Arc::downgrade(shared))
     }
 
-    /// For tests: every write takes so much longer from now on.
+    /// For tests: adds `delay` to every later write.
     #[cfg(test)]
     pub fn slow_down(&self, delay: std::time::Duration) {
         self.0.upgrade().expect("the store is open").delay.set(delay);
@@ -28,7 +28,7 @@ impl Peek {
         *self.0.upgrade()?.tip.lock()
     }
 
-    /// Whether all entries up to that index are on disk. A store closes when everything is.
+    /// Whether all entries up to `index` are on disk. True for a closed store, which has flushed everything.
     pub fn is_on_disk(&self, index: u64) -> bool {
         self.0.upgrade().is_none_or(|shared| {
             let pending = shared.pending.read();
@@ -43,12 +43,12 @@ impl Peek {
             .map_or(0, |shared| shared.sizes.lock().bytes_from(index))
     }
 
-    /// The last entry that has to go, so that the entries up to `end` have no more than `limit` bytes. `None`: they fit.
+    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they already fit.
     pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         self.0.upgrade()?.sizes.lock().excess(end, limit)
     }
 
-    /// The entries of a range that are there still. Blocking.
+    /// The entries of a range that still exist. Blocking.
     pub fn entries(&self, range: std::ops::RangeInclusive<u64>) -> Result<Vec<LogEntry>, LogError> {
         match self.0.upgrade() {
             Some(shared) => shared.stored(

@@ -27,7 +27,7 @@ impl Sizes {
         self.0.range(index..).map(|(_, bytes)| bytes).sum()
     }
 
-    /// The last entry that has to go, so that the entries up to `end` have no more than `limit` bytes. `None`: they fit.
+    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they already fit.
     pub(super) fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         let mut kept = 0;
         let mut newest_first = self.0.range(..=end).rev();

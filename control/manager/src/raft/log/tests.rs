@@ -96,7 +96,7 @@ fn a_lost_or_foreign_file_is_refused() {
     ));
 }
 
-/// What opening a damaged copy gives: the entries, or `None` when it is refused (also by redb's own panic).
+/// Opens a damaged copy. Returns its entries, or `None` if it is rejected (which includes a panic in redb).
 fn reopened(original: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> Option<(Vec<LogEntry>, Option<Vote>)> {
     let directory = tempfile::tempdir().unwrap();
     std::fs::copy(original.join("raft.key"), directory.path().join("raft.key")).unwrap();

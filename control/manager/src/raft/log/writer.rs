@@ -16,9 +16,9 @@ use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database
 use crate::raft::record::*;
 use crate::raft::types::*;
 
-/// Operations waiting at most; a full queue makes the Raft core wait, which is what a slow disk should do to it.
+/// The max number of queued operations. A full queue blocks the Raft core, which is the intended backpressure from a slow disk.
 const QUEUE: usize = 4096;
-/// Operations of one commit at most.
+/// The max number of operations in one commit.
 const BATCH: usize = 256;
 /// How late the commit index may reach the disk when nothing else is written.
 const IDLE: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(super) enum Op {
     },
 }
 
-/// Handle of the thread. Dropping the last one makes it write the commit index and end, and waits for that.
+/// The handle of the writer thread. On drop, the thread writes the commit index and is joined.
 pub(super) struct Writer {
     queue: Option<SyncSender<Op>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -95,8 +95,7 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             #[cfg(test)]
             shared.delay.wait();
             if let Err(error) = commit(shared, &batch, committed) {
-                // What is on disk is unknown now, and acknowledging or retrying could lose what was acknowledged: the store has to
-                // be opened and checked anew. Whoever waits for a write is told by the end of this thread.
+                // The disk's contents are now unknown, and acknowledging or retrying could lose acknowledged writes. The store must be reopened and checked. Waiting callers notice that this thread has ended.
                 shared.halt.for_now(error.reason());
                 return;
             }
@@ -186,7 +185,7 @@ fn acknowledge(shared: &Shared, batch: Vec<Op>) {
                 callback.log_io_completed(Ok(()));
             }
             Op::Vote { done, .. } | Op::Truncate { done, .. } | Op::Purge { done, .. } => {
-                // A caller that no longer waits is a Raft core that was stopped.
+                // The caller stops waiting only if the Raft core was stopped.
                 if done.send(()).is_err() {
                     tracing::debug!("nobody waits for a write of the Raft log");
                 }

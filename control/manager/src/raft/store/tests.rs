@@ -64,12 +64,12 @@ async fn live(life: &mut Life, leaders: &mut Leaders, ops: &[Op], chance: &mut C
     }
 }
 
-/// A disk that fails must not be reported as a store that is damaged or incomplete: the user would give the store up.
+/// A failing disk must not be reported as a damaged or incomplete store, because the user would then discard the store.
 fn names_the_failure(text: &str) -> bool {
     !text.contains("damaged") && !text.contains("missing")
 }
 
-/// Crashes after so many steps, and starts again. Returns the life of that start.
+/// Crashes after the given number of steps, and restarts. Returns the run that begins with this restart.
 async fn recover(
     life: &Life,
     steps: usize,
@@ -83,7 +83,7 @@ async fn recover(
     Ok(next)
 }
 
-/// Crashes at every step of a life, and sometimes again during the recovery. Without `kinds`, each step gets one random crash.
+/// Crashes at every step of a run, and sometimes again during the recovery. Without `kinds`, each step gets one random crash.
 async fn crash_everywhere(
     life: &Life,
     kinds: &[Crash],
@@ -110,7 +110,7 @@ async fn crash_everywhere(
     Ok(points)
 }
 
-/// A random seed has three lives. Each life begins with what a crash or a failed write has left of the life before.
+/// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous run.
 async fn crashes(seed: u64) -> Outcome {
     let (mut chance, mut leaders) = (Chance::new(seed), Leaders::default());
     let (mut life, mut points) = (first_life(), 0);

@@ -1,4 +1,4 @@
-//! Checks whether a manager of a given swarm answers at an address. Used when a node looks for its managers, and before a restore.
+//! Checks whether a manager of a given swarm responds at an address. Used when a node looks for its managers, and before a restore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub enum GreetError {
     Refused { address: String, reason: String },
 }
 
-/// Succeeds if a manager of this node's swarm answers at `address`, and accepts this node. The manager needs no leader for that.
+/// Succeeds if a manager of this node's swarm responds at `address` and accepts this node. Works even without a leader.
 pub async fn greet(credentials: &Credentials, address: &str) -> Result<(), GreetError> {
     let call = async {
         let mut client = client(Trust::Member(credentials.clone()), address)?;
@@ -37,7 +37,7 @@ pub async fn greet(credentials: &Credentials, address: &str) -> Result<(), Greet
     })
 }
 
-/// Whether a manager with a certificate of these roots answers at `address`.
+/// Whether a manager responds at `address` with a certificate signed by a root in `root_pem`.
 pub async fn is_manager_at(root_pem: &str, clock: &Clock, address: &str) -> bool {
     let call = async {
         let config = tls::pinned(root_pem).map_err(|error| Status::internal(error.to_string()))?;

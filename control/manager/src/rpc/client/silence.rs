@@ -1,8 +1,6 @@
-//! Decides whether a node goes on waiting for a manager that is silent. A leader that is short of CPU time answers late, and each node
-//! that gave up would cost it a TLS handshake and a complete set of items. So the node asks the other managers, which hear the
-//! leader's pulses even then, and stays while they name that leader.
+//! Decides whether a node keeps waiting for a silent manager. A leader that is short of CPU time responds late, and each node that gave up would cost it a TLS handshake and a complete set of assignments. So the node asks the other managers, which still receive the leader's heartbeats, and stays as long as they name that leader.
 //!
-//! This file handles only a manager whose host still answers. `rpc/channel.rs` ends the connection to a host that does not.
+//! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,24 +16,23 @@ use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, timely};
 use crate::rpc::gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
-/// After this silence, the node asks the other managers. A healthy manager answers a ping each second.
+/// After this much silence, the node asks the other managers. A healthy manager responds to a ping every second.
 const SILENCE: Duration = Duration::from_millis(2500);
-/// The pause before the node asks again.
+/// Delay before the node asks the other managers again.
 const AGAIN: Duration = Duration::from_secs(4);
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// If a manager has not answered after this time, the node also asks the next manager.
+/// If a manager has not responded after this time, the node also asks the next manager.
 const ASK_NEXT: Duration = Duration::from_secs(1);
-/// After so long without a question, the node closes its connection to the other manager.
+/// After this long without a query, the node closes its connection to the other manager.
 const CALM: Duration = Duration::from_secs(60);
 
-/// The managers as a node can ask them.
+/// Lets a node ask the managers who the leader is.
 pub trait Managers {
-    /// In the order in which to ask them.
+    /// Returns the managers' addresses, in the order in which to ask them.
     fn addresses(&self) -> Vec<String>;
-    /// The address of the leader, as the manager at `address` knows it. The text is empty if that manager knows no leader. `None`: the
-    /// manager gave no answer.
+    /// Returns the leader's address according to the manager at `address`. The string is empty if that manager knows no leader. Returns `None` if the manager did not respond.
     fn leader(&self, address: &str) -> impl Future<Output = Option<String>> + Send;
-    /// Closes the connection that was kept for further questions.
+    /// Closes the connection that was cached for further queries.
     fn hang_up(&self) {}
 }
 
@@ -43,8 +40,7 @@ pub trait Managers {
 pub struct Dialed {
     pub dialer: Dialer,
     pub credentials: Credentials,
-    /// The address and the connection of the manager that last answered. While a leader is slow, all nodes ask every few
-    /// seconds, and a TLS handshake for each question would overload the other managers too.
+    /// The address and the connection of the manager that last responded. While a leader is slow, all nodes ask every few seconds, and a TLS handshake for each query would overload the other managers too.
     pub kept: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
@@ -61,7 +57,7 @@ impl Managers for Dialed {
         let kept = self.kept.lock().take().filter(|(known, _)| known == address);
         let channel = match kept {
             Some((_, channel)) => channel,
-            // This kind of channel sends no pings, so the kept connection costs almost nothing.
+            // A bulk channel sends no pings, so the cached connection costs almost nothing.
             None => self
                 .dialer
                 .of_kind(Kind::Bulk)
@@ -80,7 +76,7 @@ impl Managers for Dialed {
     }
 }
 
-/// Returns when the manager at `address` is silent, and the other managers say that it does not lead. Returns the reason for users.
+/// Waits until the manager at `address` is silent and the other managers say that it is not the leader. Returns the reason, for users.
 pub async fn until_replaced(managers: &impl Managers, address: &str, last_read: &LastRead) -> String {
     let mut asked = Instant::now();
     loop {
@@ -100,7 +96,7 @@ pub async fn until_replaced(managers: &impl Managers, address: &str, last_read: 
     }
 }
 
-/// False if no other manager answers, because the node then has nowhere else to go.
+/// Whether the other managers name a different leader, or know of none. False if none of them responds, because the node then has nowhere else to go.
 async fn is_replaced(managers: &impl Managers, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);
@@ -114,7 +110,7 @@ async fn is_replaced(managers: &impl Managers, address: &str) -> bool {
             () = sleep(ASK_NEXT), if others.len() > 0 => continue,
         };
         match answer {
-            // That manager may be cut off itself.
+            // A manager that knows no leader may be partitioned itself, so keep asking the others.
             Some(Some(leader)) if leader.is_empty() => is_unknown = true,
             Some(Some(leader)) => return leader != address,
             Some(None) => {}
@@ -131,7 +127,7 @@ mod tests {
 
     const FROZEN: Option<&str> = Some("frozen");
 
-    /// The node waits for the manager `a`. The managers `b` and `c` give these answers after 100 ms. The answer [`FROZEN`] never arrives.
+    /// The node waits for the manager `a`. The managers `b` and `c` give these responses after 100 ms. The response [`FROZEN`] never arrives.
     struct Scripted {
         answers: Mutex<[Option<&'static str>; 2]>,
         questions: Mutex<u32>,

@@ -27,21 +27,20 @@ use crate::rpc::wire::{
     JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
 };
 
-/// As long as a manager waits for a new leader.
+/// Same as the time that a manager waits for a new leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a new manager looks for a leader, and waits for one answer of the leader.
+/// Timeout of one join request of a new manager. It covers finding the leader and waiting for its response.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_millis(200);
 const NO_MANAGER: &str = "no manager is known";
-/// Connections for logs and visits that are being opened at a time. A manager closes handshakes of an address that has too many
-/// (`core/strangers.rs`).
+/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from an address that has too many (`core/strangers.rs`).
 const OPENING: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error("no manager answered: {last}")]
     Unreachable { last: String },
-    /// The leader's apply refused it.
+    /// The leader's state machine refused the request.
     #[error("{}", .0.message)]
     Refused(Refused),
     #[error(transparent)]
@@ -50,7 +49,7 @@ pub enum ClientError {
     Certificate,
 }
 
-/// Calls any manager that answers. A call fails if none does in time, or if the leader refuses what it asks for.
+/// Calls whichever manager responds. A call fails if none responds in time, or if the leader refuses the request.
 pub struct NodeClient {
     credentials: Credentials,
     dialer: Dialer,
@@ -66,8 +65,7 @@ impl NodeClient {
         }
     }
 
-    /// Calls the managers in random order until one serves. One that does not know this node yet, does not lead or is
-    /// not there is passed over (`None` or such a status); other failures end the search, for the call may have worked.
+    /// Calls the managers in random order until one handles the request. Skips a manager that is not the leader (`None`), is unreachable, or does not know this node yet. Any other failure ends the search, because the call may have taken effect.
     async fn call<Q: Clone, T, F>(
         &self,
         deadline: Duration,
@@ -107,7 +105,7 @@ impl NodeClient {
                         return Err(ClientError::Unreachable { last });
                     }
                     _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
-                    // The deadline has cut this attempt short, so the attempt before says more.
+                    // The deadline cut this attempt short, so keep the previous error, which is more informative.
                     _ => last = format!("{last}; then {address} did not answer in time"),
                 }
             }
@@ -118,7 +116,7 @@ impl NodeClient {
         }
     }
 
-    /// Reserves an address for a plain container; `node_id` is replaced by the certificate's.
+    /// Reserves an address for a standalone container. The manager takes `node_id` from the certificate.
     pub async fn create_attachment(&self, request: CreateAttachment) -> Result<Applied, ClientError> {
         let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
             let reply = ControlClient::new(channel).create_attachment(request).await?;
@@ -127,7 +125,7 @@ impl NodeClient {
         accepted(applied.await?)
     }
 
-    /// Tells what became of a reservation, or gives it back.
+    /// Reports the status of an address reservation, or releases it.
     pub async fn update_attachment(&self, request: UpdateAttachment) -> Result<Applied, ClientError> {
         let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
             let reply = ControlClient::new(channel).update_attachment(request).await?;
@@ -136,7 +134,7 @@ impl NodeClient {
         accepted(applied.await?)
     }
 
-    /// Reports this node's part in a move of volumes; `node_id` is replaced by the certificate's. The report may be repeated.
+    /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_move(&self, report: ReportMove) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_move(request).await?;
@@ -145,7 +143,7 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
-    /// Reports on a backup, a restore or the like; `node_id` is replaced by the certificate's. The report may be repeated.
+    /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_volume_job(&self, report: ReportVolumeJob) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_volume_job(request).await?;
@@ -154,7 +152,7 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's volumes; `node_id` is replaced by the certificate's. The report may be repeated.
+    /// Reports this node's volumes. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_volumes(&self, report: ReportVolumes) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_volumes(request).await?;
@@ -163,7 +161,7 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's part in a copy of volumes; `node_id` is replaced by the certificate's. The report may be repeated.
+    /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_replication(&self, report: ReportReplication) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_replication(request).await?;
@@ -172,7 +170,7 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's part in a lease; `node_id` is replaced by the certificate's. The report may be repeated.
+    /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_lease(&self, report: ReportLease) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_lease(request).await?;
@@ -181,8 +179,7 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
-    /// A new certificate for the same node, authorised by the old one, which goes on counting until this one was used to ask for
-    /// another. The caller lets it [prove](Self::prove) itself, stores it and publishes it.
+    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid until the new one is used for the next renewal. The caller should test the new certificate with [`Self::prove`], then store and publish it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
         let (key_pem, csr_pem) = make_request()?;
         let request = RenewRequest { csr_pem };
@@ -198,7 +195,7 @@ impl NodeClient {
         Ok(identity)
     }
 
-    /// Whether a manager takes a certificate that is not in use yet.
+    /// Checks that a manager accepts a certificate that is not in use yet.
     pub async fn prove(&self, identity: &Identity) -> Result<(), ClientError> {
         let credentials = Credentials {
             identity: watch::Sender::new(identity.clone()).subscribe(),
@@ -212,8 +209,7 @@ impl NodeClient {
         proven.await.map(|_| ())
     }
 
-    /// Sends a log to the manager that ordered it, until the log ends or the manager wants no more. Pieces wait while
-    /// its reader is slow.
+    /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A slow reader causes backpressure on the sender.
     pub async fn publish_log(
         &self,
         order: &LogRequest,
@@ -227,7 +223,7 @@ impl NodeClient {
             .map_err(|_| unreachable(format!("{} did not answer in time", order.address)))?
             .map_err(|status| unreachable(format!("{}: {}", order.address, status.message())))?
             .into_inner();
-        // The manager says nothing: its stream ends when it has what it wanted.
+        // The manager sends no messages. It closes its stream when it needs no more data.
         while answer
             .message()
             .await
@@ -237,15 +233,14 @@ impl NodeClient {
         Ok(())
     }
 
-    /// Opens the connection that a manager ordered.
+    /// Opens the reverse tunnel that a manager requested.
     pub async fn open_visit(&self, order: &TunnelRequest) -> Result<Line, ClientError> {
         let mut client = ReverseTunnelClient::new(self.to_manager(&order.address, &order.manager_id)?);
         let open = |pieces: ReceiverStream<TunnelChunk>| async move { client.open(pieces).await };
         self.open_line(&order.address, &order.id, open).await
     }
 
-    /// Opens a connection through a manager to the target of a move, whose IP address is `target`. If the target is a manager, it is
-    /// asked first, so that the data passes no third node.
+    /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If the target is a manager, it is tried first, so that the data does not pass through a third node.
     pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<Line, ClientError> {
         let mut managers = self.credentials.managers.borrow().addresses.clone();
         managers.shuffle(&mut rand::rng());
@@ -268,7 +263,7 @@ impl NodeClient {
         opened
     }
 
-    /// Makes a connection of a call to the manager at `address`. `id` goes into the first piece.
+    /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in the first chunk.
     async fn open_line<F>(
         &self,
         address: &str,
@@ -297,13 +292,13 @@ impl NodeClient {
         Ok(line(End::Caller, answers.into_inner(), sender))
     }
 
-    /// Waits until few enough connections are being opened, then opens this one.
+    /// Opens a connection once fewer than [`OPENING`] others are being opened.
     async fn in_turn<T>(&self, open: impl Future<Output = T>) -> T {
         let _turn = self.opening.acquire().await;
         open.await
     }
 
-    /// A connection of its own to one manager.
+    /// Returns a dedicated channel to one manager.
     fn to_manager(&self, address: &str, manager_id: &str) -> Result<Channel, ClientError> {
         let channel = self.dialer.channel(address, manager_id);
         channel.map_err(|error| ClientError::Unreachable {
@@ -311,13 +306,12 @@ impl NodeClient {
         })
     }
 
-    /// Tells the managers that this node leaves: it goes down, and a manager is taken out of Raft. Fails if the others would
-    /// lose their quorum, or if this node is a copy of another node's disk (`AlreadyExists`).
+    /// Tells the managers that this node is leaving. The node is marked as down, and a manager is removed from Raft. Fails if the others would lose their quorum, or if this node runs on a clone of another node's disk (`AlreadyExists`).
     pub async fn leave(&self) -> Result<(), ClientError> {
         self.leave_within(CALL_TIMEOUT).await
     }
 
-    /// As [`Self::leave`], and waits that long for a leader.
+    /// Like [`Self::leave`], with a custom timeout for finding a leader.
     pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
         let reply = self.call(patience, (), |channel, request| async {
             of_leader(MembershipClient::new(channel).leave(request).await)
@@ -325,8 +319,7 @@ impl NodeClient {
         granted(reply.await?)
     }
 
-    /// Asks to be made a voter, for as long as a leader says that this manager is catching up. The leader limits that time.
-    /// `promoted_at`: the address of a manager that was a worker before, else empty.
+    /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a worker, and empty otherwise.
     pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
         loop {
             let manager_address = promoted_at.to_string();
@@ -343,8 +336,7 @@ impl NodeClient {
     }
 }
 
-/// The leader's answer to a join or leave; `None` from other managers. Both requests may be repeated, so a call that broke
-/// counts as one that did not arrive.
+/// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are safe to retry, so a failed call is treated as one that never arrived.
 fn of_leader(
     answer: Result<tonic::Response<MembershipResponse>, Status>,
 ) -> Result<Option<MembershipResponse>, Status> {

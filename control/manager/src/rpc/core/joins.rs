@@ -22,11 +22,10 @@ const PER_TOKEN: Pace = Pace {
     each: Duration::from_millis(500),
 };
 
-/// The latest joins, as one manager saw them.
+/// Rate limiter for joins. Each manager counts only the joins that it handles.
 #[derive(Debug, Default)]
 pub struct Joins {
-    /// By source: the time at which its joins so far are paid off at the steady rate. All callers with a certificate share the source
-    /// `None`.
+    /// For each source, the time at which its joins so far would have completed at the steady rate (as in GCRA). All callers with a certificate share the source `None`.
     sources: BTreeMap<Option<Source>, Duration>,
     tokens: BTreeMap<String, Duration>,
 }
@@ -35,7 +34,7 @@ impl Joins {
     /// Counts a join with a valid token, unless there were too many. `now` is the time since any fixed moment before the first call.
     ///
     /// # Errors
-    /// There were too many joins. The error is the time to wait.
+    /// If there were too many joins, returns the time to wait.
     pub fn count(&mut self, source: Option<Source>, token: &str, now: Duration) -> Result<(), Duration> {
         self.sources.retain(|_, until| *until > now);
         self.tokens.retain(|_, until| *until > now);

@@ -53,8 +53,7 @@ impl<T> Default for Strangers<T> {
 }
 
 impl<T> Strangers<T> {
-    /// Makes room for a handshake of each of so many nodes. All nodes connect at once after a change of leader. With fewer places, they
-    /// would close each other's connections, and a slow manager would finish no handshake.
+    /// Raises the limits so that `nodes` nodes can handshake at once, as all nodes do after a leader change. With fewer slots, they would evict each other's connections, and a slow manager would finish no handshake.
     pub fn expect(&mut self, nodes: usize) {
         self.of_nodes.set_limits(Limits {
             in_all: LIMITS.in_all.max(nodes),
@@ -64,15 +63,14 @@ impl<T> Strangers<T> {
         });
     }
 
-    /// Adds a new connection. Returns its number, and the connection that must be closed to make room, if any. If all others are joining,
-    /// the new connection itself is closed. `is_node`: a node of the swarm has this address.
+    /// Adds a new connection. Returns its id, and the connection to evict, if any. If all others are joining, the new connection itself is evicted. `is_node` says whether a node of the swarm has this address.
     pub fn enter(&mut self, source: Source, is_node: bool, connection: T) -> (Number, Option<T>) {
         // With no grace period, the time does not matter: only the order of the connections counts.
         let (place, closed) = self.table(is_node).enter(source, Duration::ZERO, connection);
         (Number { is_node, place }, closed)
     }
 
-    /// Marks a connection that showed a valid join token. It is no longer closed to make room.
+    /// Protects a connection from eviction, because it showed a valid join token.
     pub fn joins(&mut self, number: Number) {
         self.table(number.is_node).pin(number.place);
     }

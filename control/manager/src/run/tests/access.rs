@@ -28,7 +28,7 @@ const CALLERS: [&str; 12] = [
     "a worker with an ended certificate that was replaced",
 ];
 
-/// Who is served: `+`, or denied: `-`. A method without a row fails the test. What changes the swarm stands last.
+/// `+` means that the caller is served, and `-` that it is denied. A method without a row fails the test. Methods that change the swarm come last.
 const SERVED: &[(&str, &str)] = &[
     ("Raft/Append", "-----+----+-"),
     ("Raft/Vote", "-----+----+-"),
@@ -63,7 +63,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Membership/Leave", "---++++-+++-"),
 ];
 
-/// Calls a method with an empty message: what the manager made of it.
+/// Calls a method with an empty message, and returns the manager's status.
 async fn call(channel: &Channel, path: &'static str) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
@@ -77,7 +77,7 @@ async fn call(channel: &Channel, path: &'static str) -> Result<(), Status> {
 }
 
 fn is_denied(outcome: &Result<(), Status>) -> bool {
-    // Whose certificate is worth nothing has no connection at all.
+    // A caller with an invalid certificate gets no connection at all.
     let denials = [
         Code::Unauthenticated,
         Code::PermissionDenied,
@@ -100,7 +100,7 @@ fn member(identity: &Identity) -> Trust {
     Trust::Member(credentials(identity, Vec::new()))
 }
 
-/// Signed `days` ago; certificates last for 90.
+/// Returns an identity that was signed `days` ago. Certificates are valid for 90 days.
 fn signed(authority: &Authority, subject: &Subject, root_pem: &str, days: i64) -> Identity {
     let (key, csr) = make_request().unwrap();
     let request = KeyRequest::read(&csr).unwrap();
@@ -125,7 +125,7 @@ impl Node {
         joined.unwrap().identity
     }
 
-    /// A manager that has become a worker; its certificate says otherwise.
+    /// Returns a demoted manager, whose certificate still says that it is a manager.
     pub(super) async fn join_and_demote(&self) -> Identity {
         let node = self.join_manager().await;
         let identity = node.running.identity.clone();
@@ -135,7 +135,7 @@ impl Node {
     }
 
     pub(super) async fn demote(&self, node_id: &str) {
-        // Others write to its record, too.
+        // Other writers update the node's record, too.
         while let Err(error) = self.ask_for(node_id, Role::Worker).await {
             assert_eq!(error.to_string(), "update out of sequence");
         }
@@ -151,7 +151,7 @@ impl Node {
         removed.unwrap();
     }
 
-    /// As if the node had been off since its last certificate ended.
+    /// Simulates a node that has been off since its last certificate expired.
     async fn last_certificate_ends(&self, identity: &Identity) -> Identity {
         let names = identity.names().unwrap();
         let ended = signed(&self.authority(), &names.subject, &identity.root_pem, 100);
@@ -183,7 +183,7 @@ impl Node {
     }
 }
 
-/// Two managers, and the identities of [`CALLERS`] but the first, in their order.
+/// Returns two managers, and the identities of all [`CALLERS`] except the first, in order.
 async fn all_callers() -> (Node, Node, Vec<Identity>) {
     let one = first().await;
     let behind = one.join_manager().await;
@@ -233,7 +233,7 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
     (one, manager, callers)
 }
 
-/// Renews by a request that asks for a manager's names.
+/// Renews the certificate with a request that asks for a manager's names.
 async fn forged(node: &Node, identity: &Identity) -> Identity {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["swarm-manager".to_string()]).unwrap();
@@ -299,7 +299,7 @@ async fn a_removed_node_loses_its_session_and_gets_no_other() {
     stop_all([node]).await;
 }
 
-/// It listens where nodes were once told to ask.
+/// The former manager listens at an address that nodes still have in their list.
 #[skep_sim_kernel::test]
 async fn nobody_takes_a_former_manager_for_one() {
     let one = first().await;

@@ -22,7 +22,7 @@ async fn start_elsewhere(directory: TempDir) -> Node {
     }
 }
 
-/// Its start has found the address; the manager tells the others.
+/// Restarts the manager at a new address, which it then announces to the others.
 async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
     node.running.stop().await;
     let node = start_elsewhere(node.directory).await;
@@ -32,7 +32,7 @@ async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
     node
 }
 
-/// Whether the swarm looks for the node's manager where it is.
+/// Returns whether `by` knows the current address of `node`.
 fn is_found(node: &Node, by: &Node) -> bool {
     let state = by.running.manager.state().borrow().clone();
     let address = &state.nodes[&node.running.identity.node_id].manager_address;
@@ -47,7 +47,7 @@ async fn the_only_manager_goes_on_at_another_address() {
     stop_all([one]).await;
 }
 
-/// With two managers nothing can be committed before the one finds the other.
+/// With two managers, nothing can be committed until they find each other.
 #[skep_sim_kernel::test]
 async fn one_of_two_managers_goes_on_at_another_address() {
     let one = first().await;
@@ -56,7 +56,7 @@ async fn one_of_two_managers_goes_on_at_another_address() {
     until("it is found there", || is_found(&two, &one)).await;
     one.write("by-the-one").await.unwrap();
     two.write("by-the-other").await.unwrap();
-    // Now the one that leads.
+    // Now the leader changes its address.
     let one = come_back_elsewhere(one, &[&two]).await;
     until("it is found there, too", || is_found(&one, &two)).await;
     one.write("after").await.unwrap();
@@ -64,7 +64,7 @@ async fn one_of_two_managers_goes_on_at_another_address() {
     stop_all([one, two]).await;
 }
 
-/// Two of the managers are told where the first one is, and nothing else.
+/// Two of the managers get only the address of the first one.
 #[skep_sim_kernel::test]
 async fn managers_that_all_moved_find_each_other_by_one_address() {
     let mut directories = Vec::new();
@@ -94,7 +94,7 @@ async fn managers_that_all_moved_find_each_other_by_one_address() {
     stop_all(nodes).await;
 }
 
-/// The request of a move broke off after the membership had changed, and before the state had.
+/// The address change was interrupted after the Raft membership had changed, but before the state had.
 #[skep_sim_kernel::test]
 async fn a_move_that_was_half_done_is_asked_for_again() {
     let one = first().await;

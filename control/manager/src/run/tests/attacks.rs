@@ -11,7 +11,7 @@ use crate::rpc::wire::{AppendRequest, AppendResponse};
 
 const EVIL: &str = "evil";
 
-/// Sends an entry of a higher term, as if the caller led, and says that it is committed.
+/// Sends an entry of a higher term as if the caller were the leader, and claims that the entry is committed.
 async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendResponse, tonic::Status> {
     let metrics = to.running.group().core().metrics().borrow().clone();
     let term = metrics.current_term + 1000;
@@ -91,7 +91,7 @@ async fn a_former_manager_cannot_write_the_log() {
     }
     let two = restart(two).await;
     attack(&former, &two).await;
-    // Nor does a manager write in another's name, or in nobody's.
+    // A manager also cannot write under another Raft id, or under none.
     for speaks_as in [three.running.raft_id, 77] {
         let reply = append(&one.running.identity, speaks_as, &two).await;
         assert!(reply.is_err(), "{reply:?}");
@@ -105,7 +105,7 @@ async fn a_former_manager_cannot_write_the_log() {
     stop_all([one, two, three]).await;
 }
 
-/// Connections that were there before end, too.
+/// Existing connections are closed, too.
 #[skep_sim_kernel::test]
 async fn a_demoted_manager_loses_its_connections() {
     let one = first().await;
@@ -115,7 +115,7 @@ async fn a_demoted_manager_loses_its_connections() {
     next_assignments(&mut handle).await;
     one.demote(&identity.node_id).await;
     while !matches!(next(&mut handle).await, SessionEvent::Disconnected { .. }) {}
-    // As a worker it is welcome, with the same certificate.
+    // The same certificate is accepted for worker access.
     let told = next_assignments(&mut handle).await;
     assert_eq!(told.kind(), AssignmentsKind::Complete);
     stop_all([one, two]).await;

@@ -9,7 +9,7 @@ use super::disk::Stopped;
 use super::*;
 
 const STEPS: usize = 14;
-/// One manager's disk is set back at most: of two that are, nobody might be left who knows better.
+/// At most one manager's disk is rolled back. With two, no manager might still have the lost writes.
 const VICTIM: usize = 1;
 
 enum Member {
@@ -19,7 +19,7 @@ enum Member {
 
 struct Swarm {
     places: Vec<Member>,
-    /// Of the victim.
+    /// A copy of the disk of [`VICTIM`].
     copy: Option<TempDir>,
     acknowledged: BTreeSet<String>,
     number: usize,
@@ -33,7 +33,7 @@ impl Swarm {
         })
     }
 
-    /// Writes that are not answered in time may be made or not.
+    /// A write that times out may or may not be applied.
     async fn write(&mut self, at: usize) {
         let Member::Up(node) = &self.places[at] else {
             return;
@@ -45,7 +45,7 @@ impl Swarm {
                 self.acknowledged.insert(name);
             }
         }
-        // Who confirmed a write hears a moment later that it is committed, and only then never drops it.
+        // A manager learns a moment later that a write which it acknowledged is committed. Only then is it sure to keep the write.
         sleep(Duration::from_millis(400)).await;
     }
 
@@ -128,7 +128,7 @@ async fn run_with(seed: u64) {
         "their states differ"
     );
     for name in &swarm.acknowledged {
-        // One that stopped says what only it has.
+        // A manager that has halted reports the writes that only it has.
         assert!(
             all.iter().any(|node| node.has(name)),
             "{name} was acknowledged and is gone"

@@ -9,7 +9,7 @@ const HOUR: Nanos = 3_600_000_000_000;
 const DAY: Nanos = 24 * HOUR;
 const WRONG: [Nanos; 4] = [-100 * DAY, -3 * HOUR, 3 * HOUR, 100 * DAY];
 
-/// A worker's or manager's own view: its certificate, its managers, its clock.
+/// A node's own view: its certificate, its managers and its clock.
 struct Outlook {
     identity: watch::Sender<Identity>,
     credentials: Credentials,
@@ -41,7 +41,7 @@ impl Outlook {
         })
     }
 
-    /// Has that manager sign a new certificate, which all of them must take. It lasts as long as by a clock that is right.
+    /// Renews the certificate at that manager. All managers must accept it, and it must last as long as with a correct clock.
     async fn renews_at(&self, address: &str) -> Identity {
         let renewed = self.at(address).renew().await.unwrap();
         let names = renewed.names().unwrap();
@@ -71,7 +71,7 @@ fn managers_of(nodes: &[Node]) -> Managers {
 async fn one_clock_that_is_wrong_cuts_nobody_off() {
     let nodes = three().await;
     for node in &nodes {
-        // As they tell each other every few seconds.
+        // The managers exchange their times like this every few seconds.
         node.running.group().clock().hear(vec![Clock::default().now(); 2]);
     }
     let (_directory, _, joined) = nodes[1].join_as(&nodes[0].cluster().worker_token).await;
@@ -98,7 +98,7 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
             });
             next_assignments(&mut session).await;
         }
-        // Nor does it matter that the clock is right again.
+        // Correcting the clock does no harm either.
         wrong.set_ahead(0);
         worker.renews_at(&nodes[0].listen.to_string()).await;
     }
@@ -150,7 +150,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     stop_all(nodes).await;
 }
 
-/// A node that did not get the answer goes on with what it has.
+/// A node that lost the response continues with its old certificate.
 #[skep_sim_kernel::test]
 async fn the_old_certificate_counts_until_the_new_one_is_used() {
     let node = first().await;

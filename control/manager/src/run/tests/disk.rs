@@ -32,7 +32,7 @@ impl Node {
         self.running.group().halted().borrow().clone()
     }
 
-    /// Writes networks with that prefix, each acknowledged.
+    /// Creates `count` networks with that prefix, and waits for each acknowledgement.
     pub(super) async fn write_many(&self, prefix: &str, count: usize) {
         for number in 0..count {
             self.write(&format!("{prefix}{number}")).await.unwrap();
@@ -61,13 +61,13 @@ impl Stopped {
         copy
     }
 
-    /// The whole disk is what it was.
+    /// Rolls the whole disk back to `copy`.
     pub(super) fn set_back(&self, copy: &TempDir) {
         empty(self.directory.path());
         copy_all(copy.path(), self.directory.path());
     }
 
-    /// Somebody restored the database.
+    /// Restores only the database from `copy`.
     fn restore_store(&self, copy: &TempDir) {
         empty(&self.directory.path().join("raft"));
         copy_all(&copy.path().join("raft"), &self.directory.path().join("raft"));
@@ -125,7 +125,7 @@ async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
     stop_all(nodes).await;
 }
 
-/// Has the first of two managers lead, whichever was elected.
+/// Makes the first of two managers the leader, whichever was elected.
 async fn leads_after(one: &Node, two: &Node) {
     let leads = async {
         while !one.leads() {
@@ -160,7 +160,7 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
 async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.set_back(&copy);
-    // Nobody in reach knows better.
+    // No reachable manager has the lost entries.
     let (two, three) = (two.start().await, three.start().await);
     two.write_many("other", 40).await;
     let one = one.start().await;
@@ -182,7 +182,7 @@ async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
         *two.running.manager.state().borrow(),
         *three.running.manager.state().borrow()
     );
-    // A start changes nothing of it.
+    // A restart does not change this.
     let one = one.halt().await.start().await;
     until("it stops again", || one.reason().is_some()).await;
     stop_all([one, two, three]).await;
@@ -217,7 +217,7 @@ async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
     stop_all([one, two, three]).await;
 }
 
-/// A worker's session that says now and then how far the swarm is.
+/// Follows a worker's session, and publishes the index that the managers report.
 fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinHandle<()>) {
     let (heard, seen) = watch::channel(0);
     let SessionHandle { mut events, sender } = handle;
@@ -295,7 +295,7 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     stop_all([node]).await;
 }
 
-/// Changes the state in a stopped manager's snapshot, as a bad disk or a fault of ours would.
+/// Changes the state in a stopped manager's snapshot, as a bad disk or a bug would.
 fn damage(stopped: &Stopped, change: impl FnOnce(&mut ClusterState)) {
     let (_, identity) = stored(stopped.directory.path(), None).unwrap().unwrap();
     let raft = stopped.directory.path().join("raft");
@@ -338,7 +338,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
     });
     let three = stopped.start().await;
     until("it runs", || three.running.manager.leader().borrow().is_some()).await;
-    // Hashes are due once in a minute of the commands' time.
+    // State hashes are compared once a minute, by the commands' timestamps.
     let command = Command {
         now: Clock::default().now() + 90_000_000_000,
         change: Some(network("later")),
@@ -393,7 +393,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     let two = go_on(two, 0).await;
     assert!(two.has("kept") && !two.has("lost"));
     let generation = two.cluster().generation;
-    // It is back, and hears that it is a worker.
+    // The manager returns, and learns that it is a worker.
     let one = one.start().await;
     let (directory, listen) = (one.directory, one.listen);
     demote(directory.path(), Some(one.running), generation, None)
@@ -414,7 +414,7 @@ async fn managers_that_lack_changes_say_so_and_ask_for_no_more_managers() {
     let one = first().await;
     let two = one.join_manager().await;
     one.halt().await;
-    // As a node says it that has seen more.
+    // This is what a node reports that has seen a higher index.
     two.running.group().past().hear_index(1_000_000);
     until("it says what is missing", || {
         two.running.manager.notice().is_some()

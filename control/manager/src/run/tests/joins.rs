@@ -59,7 +59,7 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
     let refused = one.running.manager.check_removal(1).await.unwrap_err();
     assert!(refused.to_string().contains("the last manager"), "{refused}");
 
-    // The newcomer crashes, and the leader cleans up.
+    // The joining manager crashes, and the leader cleans up.
     entering.abort();
     until("it is taken out", || {
         one.running.lead.joins.age_joins();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// A node that runs whatever it is told, in no time.
+/// A node that instantly runs every assigned task.
 struct FakeNode {
     handle: SessionHandle,
     items: Items,
@@ -127,7 +127,7 @@ async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal
         .unwrap();
     println!("three tasks running {:?} after their creation", created.elapsed());
 
-    // The second node takes its sets and says nothing.
+    // The second node receives its assignments but does not acknowledge them.
     let mut silent = FakeNode::new(&watcher.identity, watcher.managers.addresses.clone());
     silent.acknowledges = false;
     silent.step().await;

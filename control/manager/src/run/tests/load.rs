@@ -41,7 +41,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     };
     until("another leads", || nodes[1].leads() || nodes[2].leads()).await;
     nodes[2].write("after").await.unwrap();
-    // It was on its way to the old leader, and is made by the new one unless that took too long.
+    // The write was on its way to the old leader. The new leader applies it, unless it has timed out.
     println!("the write that waited: {:?}", write.await.unwrap());
     slow_disks(&nodes, Duration::ZERO).await;
     until("the old leader follows", || nodes[0].has("after")).await;
@@ -78,7 +78,7 @@ async fn large_configs_cost_no_leader() {
         })
         .await;
     }
-    // A new leader does not send the configs again: over a slow link it would commit nothing for long.
+    // A new leader does not resend the configs, because over a slow link it would then commit nothing for a long time.
     nodes[0].running.proposer.hand_over().await;
     nodes[1].write("after").await.unwrap();
     for node in [&nodes[1], &nodes[2], &late] {

@@ -43,7 +43,7 @@ async fn follower_and_leader_may_leave_while_a_quorum_remains() {
     })
     .await;
     two.write("after").await.unwrap();
-    // The last one ends the swarm and needs nobody's consent.
+    // The last manager dissolves the swarm, and needs no approval.
     client(&two, &[&two]).leave().await.unwrap();
     assert_eq!(voters(&two), [2]);
     stop_all([two]).await;
@@ -142,7 +142,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
     two.running.manager.check_removal(3).await.unwrap();
     two.write("after").await.unwrap();
 
-    // As if the third manager had died between the question and the change.
+    // Simulates the death of the third manager between the quorum check and the change.
     let raft = one.running.group().core().clone();
     let out = openraft::ChangeMembers::RemoveVoters([2].into());
     let stuck = tokio::spawn(async move { raft.change_membership(out, false).await });
@@ -166,7 +166,7 @@ async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     let one = first().await;
     let two = one.join_manager().await;
     let proposer = &one.running.proposer;
-    // The successor's vote waits for its disk, so the hand-over is still under way when it is dropped.
+    // The successor's vote waits for its disk, so the leader transfer is still in progress when it is dropped.
     two.running.group().slow_disk(Duration::from_millis(500));
     let yielding = async {
         while !proposer.is_yielding() {

@@ -21,7 +21,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
         std::fs::rename(&there, &kept).unwrap();
         let text = refusal(directory);
         assert!(text.contains(&format!("{missing} is missing")), "{text}");
-        // A new swarm would be the end of the old one.
+        // A new swarm would destroy the old one.
         let made = init(directory, listen, "127.0.0.1:1", init_again()).await;
         assert!(
             matches!(made, Err(RunError::Missing { .. } | RunError::AlreadyMember)),
@@ -44,7 +44,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
         let whole = std::fs::read(&path).unwrap();
         for bytes in [&whole[..whole.len() / 2], &[&[!whole[0]], &whole[1..]].concat()] {
             std::fs::write(&path, bytes).unwrap();
-            // The node itself goes on, and its manager says what is wrong.
+            // The node itself keeps running, and its manager reports the problem.
             let (facts, identity) = stored(copy.path(), None).unwrap().unwrap();
             let started = start(facts.manager_config(copy.path(), identity, None)).await;
             let text = started.err().unwrap().to_string();

@@ -19,7 +19,7 @@ use crate::run::first_calls::issue;
 
 const WORKER: i32 = Role::Worker as i32;
 
-/// A token that ends after so many uses.
+/// Creates a token that is valid for `uses` joins.
 async fn token_for(node: &Node, uses: u32) -> String {
     let text = token::make(&node.cluster().root_ca_cert, rand::random());
     let token = JoinToken {
@@ -34,7 +34,7 @@ async fn token_for(node: &Node, uses: u32) -> String {
     text
 }
 
-/// Connections that say nothing; some have finished their handshake.
+/// Opens idle connections, some of which finish their TLS handshake.
 async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStream<TcpStream>>) {
     let (mut silent, mut greeted) = (Vec::new(), Vec::new());
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::unverified().unwrap()));
@@ -63,7 +63,7 @@ async fn five_hundred_idle_connections_keep_no_node_out() {
     stop_all([one, two, three]).await;
 }
 
-/// Calls `Ca.Issue` without a certificate and sends `pieces` of a body; answers how many bytes were taken.
+/// Calls `Ca.Issue` without a certificate, and sends `first` and then `piece` repeatedly. Returns how many bytes were accepted.
 async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize {
     let trust = Trust::Pinned(
         Arc::new(tls::pinned(&node.running.identity.root_pem).unwrap()),
@@ -86,7 +86,7 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
     std::future::poll_fn(|context| channel.poll_ready(context))
         .await
         .unwrap();
-    // An answer that says why, or a connection that is cut off.
+    // The server either responds with an error or closes the connection.
     let ended = timeout(PATIENCE, channel.call(request)).await;
     println!("{:?}", ended.expect("it goes on for ever"));
     sent.load(Ordering::Relaxed)
@@ -95,7 +95,7 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
 #[skep_sim_kernel::test]
 async fn a_message_without_end_is_cut_off() {
     let node = first().await;
-    // As long as a node's messages may be.
+    // The max length of a node's message.
     let mut head = vec![0];
     head.extend_from_slice(&(60u32 << 20).to_be_bytes());
     let taken = send_without_end(&node, head, vec![b'x'; 16 << 10]).await;

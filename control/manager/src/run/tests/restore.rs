@@ -9,7 +9,7 @@ use crate::rpc::client::greet::{GreetError, greet};
 
 const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
 
-/// As it comes out of a file.
+/// Returns the backup as it is read from a file.
 fn backup_of(node_id: &str, state: &ClusterState) -> Backup {
     let key = BackupKey::new([3; 32]);
     let backup = Backup {

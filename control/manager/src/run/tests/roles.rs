@@ -126,7 +126,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
         .propose(Change::UpdateCluster(begin))
         .await
         .unwrap();
-    // One after the other: nodes with the old roots and with both understand each other.
+    // The nodes renew one at a time, because nodes with the old root and nodes with both roots can communicate.
     for node in [&three, &one, &two] {
         assert!(one.cluster().root_rotation.is_some());
         let client = one.client_of(&node.running.identity);
@@ -137,7 +137,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
         node.running.renewed(renewed.clone());
         let fresh = one.client_of(&renewed);
         fresh.renew().await.unwrap();
-        // A join between old and new certificates, by the old root's token.
+        // A join with the old root's token, while old and new certificates coexist.
         if node.listen == three.listen {
             let (_, _, joined) = three.join_as(&old.worker_token).await;
             let late = joined.unwrap();
@@ -223,7 +223,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
         let record = two.record(id);
         assert_eq!((record.raft_id, record.spec.role()), (0, Role::Worker));
     }
-    // One that comes back is a worker.
+    // A former manager that returns becomes a worker.
     let renewed = two.client_of(&returning).renew().await.unwrap();
     assert_eq!(renewed.role, Role::Worker);
     let (_, _, joined) = two.join_as(&two.cluster().manager_token).await;

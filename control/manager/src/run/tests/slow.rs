@@ -1,4 +1,4 @@
-//! Tests a node's session with a leader that is slow: the leader's kernel takes the node's packets, but the leader answers late.
+//! Tests a node's session with a slow leader: the leader's kernel accepts the node's packets, but the leader responds late.
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use super::*;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
-/// Carries one connection to `to`. Stands still for each duration that `stalls` brings.
+/// Relays one connection to `to`. Stalls for each duration that it receives from `stalls`.
 async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver<Duration>) {
     let (mut node, _) = listener.accept().await.unwrap();
     let mut manager = TcpStream::connect(to).await.unwrap();

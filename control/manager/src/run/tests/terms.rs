@@ -31,7 +31,7 @@ impl Session<'_> {
             .await;
     }
 
-    /// Greets, and waits until the swarm's state holds the greeting.
+    /// Sends a node status, and waits until the swarm's state has it.
     async fn record(&self, message: &str) {
         self.greet(message).await;
         until(message, || self.manager.message_of(self.node_id) == message).await;
@@ -164,7 +164,7 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
     one.take_lead_from(&two).await;
     assert_eq!(knows(), [false; 5]);
 
-    // The stream of the old session speaks and ends only after the node has opened a new session.
+    // The old session's stream sends a message and ends only after the node has opened a new session.
     let new = one.session(&worker).unwrap();
     old.say(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
     dispatcher.close(&worker, old.opened.id);

@@ -1,5 +1,4 @@
-//! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log. Raising the swarm's level
-//! (the version of its rules) must stop only a manager that does not know the new level.
+//! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log. Raising the swarm's feature level must stop only a manager that does not know the new level.
 
 use skep_orchestrator::snapshot::encode;
 
@@ -41,7 +40,7 @@ async fn restarted(node: Node, newest_level: u32) -> Node {
     }
 }
 
-/// What its agent says when its session opens.
+/// Reports the version as the node's agent does when its session opens.
 async fn report_version(node: &Node, newest_level: u32) {
     let report = ReportNode {
         id: node.running.identity.node_id.clone(),
@@ -72,7 +71,7 @@ async fn use_new_feature(node: &Node) -> Result<Applied, ControlError> {
     node.running.manager.propose(Change::CreateNetwork(create)).await
 }
 
-/// All managers have the same bytes at the same index.
+/// Checks that all managers have the same bytes at the same index.
 async fn agree(nodes: &[&Node]) {
     let state = |node: &Node| node.running.manager.state().borrow().clone();
     until("the managers reach the same state", || {
@@ -126,7 +125,7 @@ async fn a_manager_halts_at_a_level_that_it_does_not_know() {
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
     report_version(&one, LATER).await;
-    // It goes back to the version before while the others go on.
+    // The manager is downgraded while the others continue.
     let one = restarted(one, EARLIER).await;
     raise(&two, LATER).await.unwrap();
     let mut halted = one.running.manager.halted();

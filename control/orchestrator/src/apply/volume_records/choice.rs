@@ -1,4 +1,4 @@
-//! Stores what people decide about volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost swarm's volumes.
+//! Applies operator commands on volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost swarm's volumes.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -
         }
         relocate(state, at, &known.id, node_id);
         update(state, &known.id, |record| match is_missing {
-            // Data without a marker is adopted, as after a copy by hand.
+            // Data without a marker is adopted, for example after a manual copy.
             true => issue(record, at, VolumeSource::Adopt),
             false => issue(record, at, VolumeSource::Existing),
         });
@@ -86,7 +86,7 @@ fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -
     Ok(Applied::default())
 }
 
-/// Gives the volumes a backup or no data. Their nodes keep the present data under another name.
+/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes retain the current data under another name.
 fn replace(state: &mut ClusterState, at: At, group: &Group, c: &ChooseVolume) -> Answer {
     let before = group.state;
     if c.source() == VolumeSource::Backup && (before.backup_repository.is_none() || c.backup.id.is_empty()) {
@@ -123,7 +123,7 @@ fn replace(state: &mut ClusterState, at: At, group: &Group, c: &ChooseVolume) ->
     Ok(Applied::default())
 }
 
-/// Whether [`import`] skips the volume, because the swarm has it or another one in its place.
+/// Whether [`import`] skips the volume, because the swarm already has this volume or a successor.
 fn is_taken(state: &ClusterState, record: &VolumeRecord) -> bool {
     state.volumes.contains_key(&record.id) || lookup::successor(state, record).is_some()
 }
@@ -151,7 +151,7 @@ pub fn import(state: &mut ClusterState, at: At, c: &ImportVolumes) -> Answer {
         };
         state.volumes.insert(record.id.clone(), Arc::new(record));
     }
-    // Hosts that have survived may have newer data than the backups.
+    // Surviving hosts may have newer data than the backups.
     if state.volumes.len() > count {
         request_scans(state, at);
     }

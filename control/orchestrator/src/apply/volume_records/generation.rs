@@ -1,4 +1,4 @@
-//! Creates records of volumes, issues generations, and gives a volume another node.
+//! Creates volume records, starts new generations, and relocates volumes to other nodes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::volume::local;
 use crate::volume::moves::Users;
 use crate::volume::records::lookup;
 
-/// The max number of users of one volume. A job may have many more slots; the history of its tasks keeps those on their node.
+/// The max number of users of one volume. A job may have many more slots; its task history keeps those slots on their node.
 const MAX_USERS: usize = 256;
 
 pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {
@@ -21,9 +21,9 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
     }
 }
 
-/// Adds a volume that takes over whatever the node has under that name. Returns its id.
+/// Creates the record of a volume that adopts whatever data the node has under that name. Returns its id.
 pub fn create(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> String {
-    // Only managers know the key, so a worker cannot claim a volume whose id it was never told.
+    // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to it.
     let key = state.cluster.as_ref().map(|cluster| &cluster.seen_key);
     let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
     let id = object_id(std::array::from_fn(|i| hash[i]));
@@ -40,7 +40,7 @@ pub fn create(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> St
     id
 }
 
-/// Records the volumes that have no record yet, for a backup, a copy or a move. No task has needed one, or a label came later.
+/// Creates missing volume records before a backup, replication or move. A record is missing if no task has needed one, or if a label was added later.
 pub fn ensure(state: &mut ClusterState, at: At, node_id: &str, names: &[String]) {
     for name in names {
         if local::record(state, node_id, name).is_some() {
@@ -63,7 +63,7 @@ pub fn ensure(state: &mut ClusterState, at: At, node_id: &str, names: &[String])
     }
 }
 
-/// Makes the volume the user's only one of that name.
+/// Adds the user to this volume, and removes it from all other volumes of the same name.
 pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
     let Some(record) = state
         .volumes
@@ -92,7 +92,7 @@ pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
     }
 }
 
-/// Begins a new generation, which is newer than all data of the volume.
+/// Starts a new generation, which is higher than that of all known data of the volume.
 pub fn issue(record: &mut VolumeRecord, at: At, source: VolumeSource) {
     let known = record.replicas.iter().map(|replica| replica.marker.generation);
     record.generation = at.index.max(known.fold(record.generation, u64::max) + 1);
@@ -105,7 +105,7 @@ pub fn issue(record: &mut VolumeRecord, at: At, source: VolumeSource) {
     record.restored = None;
 }
 
-/// Begins a new generation with the data of a backup, which becomes the recorded one.
+/// Starts a new generation from a backup, and records that backup as the volume's latest.
 pub fn issue_from_backup(record: &mut VolumeRecord, at: At, source: VolumeSource, backup: &BackupRef) {
     issue(record, at, source);
     record.has_unrecorded_backups = false;
@@ -115,7 +115,7 @@ pub fn issue_from_backup(record: &mut VolumeRecord, at: At, source: VolumeSource
     });
 }
 
-/// Notes that the node has the data of the current generation.
+/// Records that the node has the data of the current generation.
 pub fn establish(state: &mut ClusterState, at: At, id: &str) {
     update(state, id, |record| {
         record.is_established = true;
@@ -127,7 +127,7 @@ pub fn establish(state: &mut ClusterState, at: At, id: &str) {
     }
 }
 
-/// Gives the volume another node, and its users' tasks with it. Another volume of that name on the node is lost.
+/// Relocates the volume and its users' tasks to another node. A volume of the same name on that node becomes lost.
 pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
     let Some(known) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
@@ -155,7 +155,7 @@ pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
     state.volumes.insert(id.to_string(), Arc::new(record));
 }
 
-/// The volume's host has joined again as this node, with the same data. So its copies are now those of the new node.
+/// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as this node, with the same data.
 pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
     let name = std::slice::from_ref(&record.name);
     let replications = state.volume_replications.values_mut();
@@ -171,7 +171,7 @@ fn point_tasks(state: &mut ClusterState, at: At, record: &VolumeRecord) {
     let name = std::slice::from_ref(&record.name);
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
     let is_stale = |task: &&Task| match local::node_with_data(task) {
-        // A live task tells by its own node where its data is.
+        // For a live task, `node_id` already says where its data is.
         _ if local::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
         node_id => *node_id != record.node_id && !task.is_data_elsewhere,
     };

@@ -1,4 +1,4 @@
-//! Stores what nodes find on their disks, and follows data that turns up on another node.
+//! Stores the nodes' reports of the volumes on their disks. Relocates a volume if its data is found on another node.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::state::{By, ClusterState};
 use crate::volume::records::decision::{is_unavailable, pending_scan};
 use crate::volume::records::lookup;
 
-/// Generations come from Raft indexes. A higher one is forged, and the next one could overflow.
+/// Generations come from Raft indexes. A generation above this limit is forged, and incrementing it could overflow.
 const MAX_GENERATION: u64 = 1 << 62;
 
-/// Reports may be repeated or late.
+/// Stores a node's volume report. Reports may be duplicated or late.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
     if !state.nodes.contains_key(&c.node_id) {
         return Ok(Applied::default());
@@ -31,7 +31,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
     Ok(Applied::default())
 }
 
-/// Replaces the node's replicas. Returns the ids of all volumes that have to do with the node.
+/// Replaces the node's replicas. Returns the ids of all volumes that are recorded on the node or reported by it.
 fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
     let known = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
@@ -65,7 +65,7 @@ fn set_state(state: &mut ClusterState, at: At, c: &ReportVolumes, status: &Volum
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // An adopted volume is established by a task that runs, so that a task that cannot start there may go elsewhere.
+    // An adopted volume is established only once a task runs on it. So a task that cannot start on this node may still go elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);
@@ -87,7 +87,7 @@ fn set_state(state: &mut ClusterState, at: At, c: &ReportVolumes, status: &Volum
     }
 }
 
-/// Makes a replica the volume's data if no task can have written to the recorded data since.
+/// Promotes a replica to be the volume's data, if no task can have written to the recorded data in the meantime.
 fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -111,7 +111,7 @@ fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
     establish(state, at, id);
 }
 
-/// The node's volumes are lost, unless its host has joined again with them. Call this after the node was removed.
+/// Marks the node's volumes as lost, unless its host has rejoined with them. Call this after the node was removed.
 pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
     state.volume_scans.remove(&node.id);
     for id in set_replicas(state, &node.id, &[]) {
@@ -138,7 +138,7 @@ pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
     }
 }
 
-/// The managers go on from an older state. Volumes may have been moved, restored and saved since.
+/// Marks all volumes as unverified after the managers were restored from an older state. Volumes may have been moved, restored or backed up since.
 pub fn state_restored(state: &mut ClusterState, at: At) {
     let has_repository = state.backup_repository.is_some();
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {

@@ -12,7 +12,7 @@ use crate::volume::records::decision::{Decision, decide};
 use crate::volume::records::group::Group;
 use crate::volume::records::lookup;
 
-/// Makes the task's slot a user of its volumes, and notes their node in the task.
+/// Makes the task's slot a user of its volumes, and records their node in the task.
 pub fn created(state: &mut ClusterState, task: &mut Task) {
     if task.preassigned || state.volumes.is_empty() {
         return;
@@ -35,8 +35,7 @@ pub fn created(state: &mut ClusterState, task: &mut Task) {
     }
 }
 
-/// Whether a slot that was deployed again may get a new volume, as in Swarm. Its constraints rule the old node out, or it is a
-/// further replica and the old node takes no tasks. A volume that was moved, saved or copied is never left behind.
+/// Whether a redeployed slot may get a new volume, as in Swarm. It may if its constraints exclude the old node, or if it is an additional replica and the old node accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -47,7 +46,7 @@ fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
         && (!lookup::allows(state, task, &record.node_id) || is_replica && !is_available)
 }
 
-/// Brings the task's volumes to its node, and records those that are new.
+/// Relocates the task's volumes to its node, and creates records for new volumes.
 pub fn assigned(state: &mut ClusterState, at: At, task_id: &str) {
     let Some(task) = state.tasks.get(task_id).cloned() else {
         return;
@@ -103,8 +102,7 @@ fn create_for_node(state: &mut ClusterState, at: At, node_id: &str, name: &str) 
     id
 }
 
-/// Brings a volume that has no data yet to the task's node. If there is nothing to restore, its users take the volume that the
-/// node has under that name.
+/// Relocates a volume that has no data yet to the task's node. If there is nothing to restore, its users switch to the node's existing volume of that name.
 fn bring(state: &mut ClusterState, at: At, id: &str, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -131,7 +129,7 @@ fn bring(state: &mut ClusterState, at: At, id: &str, task: &Task) {
     }
 }
 
-/// The planner's step for a volume that has vanished under a task that waits on its node.
+/// Applies the planner's step to recover a volume that has disappeared while a task waits for it on its node.
 pub fn recover_volume(state: &mut ClusterState, at: At, id: &str) {
     let before = state.clone();
     if let Some(record) = before.volumes.get(id) {
@@ -157,8 +155,7 @@ fn recover(state: &mut ClusterState, at: At, group: &Group) {
     }
 }
 
-/// A task has begun to run, so its new volumes have data. Other sources need the node's report, because the task may have started
-/// on an earlier generation.
+/// Establishes the adopted volumes of a task that has started running. Volumes with other sources need the node's report, because the task may have started on an earlier generation.
 pub fn running(state: &mut ClusterState, at: At, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {

@@ -30,7 +30,7 @@ pub enum Filter {
     Platform,
     HostPort,
     MaxReplicas,
-    /// A volume of the task is moving from or to the node, or the node cannot take one.
+    /// A volume of the task is moving from or to the node, or cannot be placed on it.
     Move,
     /// Another node has the data of the task's local volumes.
     Volume,
@@ -101,7 +101,7 @@ pub struct Ask<'a> {
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
     pub packed: bool,
-    /// One task that stands for all tasks being scheduled together. The filters give the same result for each of them.
+    /// A representative of all tasks that are scheduled together. The filters give the same result for each of them.
     task: &'a Task,
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
@@ -110,7 +110,7 @@ pub struct Ask<'a> {
     unpinned_on: Option<&'a str>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,
-    /// Computed at the first node that is cut off, because the answer depends on all nodes.
+    /// Computed lazily, at the first node that is cut off, because it depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }
@@ -157,12 +157,12 @@ impl<'a> Ask<'a> {
         with_data.or_else(|| imported::pinned_node(self.state, task))
     }
 
-    /// Why the task's volumes keep it from all nodes.
+    /// Why the task's volumes rule out all nodes.
     pub fn blocked(&self) -> Option<&str> {
         self.data.blocked.as_deref()
     }
 
-    /// Why the task's volumes keep it from this node.
+    /// Why the task's volumes rule out this node.
     pub fn bar(&self, node_id: &str) -> Option<&str> {
         let bar = self.data.bars.iter().find(|bar| bar.node_id == node_id);
         self.blocked().or(bar.map(|bar| bar.text.as_str()))

@@ -1,4 +1,4 @@
-//! Keeps the load of every node (`room.rs`) from one planning round to the next, and orders the nodes by their number of tasks.
+//! Caches the load of every node (`room.rs`) between planning rounds, and orders the nodes by their number of tasks.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::shared_map::{Key, Prefix, SharedMap};
 use crate::state::*;
 use crate::volume::local::is_live;
 
-/// The loads of all nodes in one state. The methods that return rooms must be given that state. A clone takes constant time.
+/// The loads of all nodes in one state. Methods that take a state must be given that same state. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
     nodes: Records<Node>,
@@ -63,7 +63,7 @@ impl Loads {
         next
     }
 
-    /// Stores the new load of the room's node.
+    /// Stores the node's new load.
     pub fn put(&mut self, room: &Room) {
         let id = &room.node.id;
         match self.loads.insert(id.clone(), room.load.clone()) {
@@ -74,7 +74,7 @@ impl Loads {
         self.order.insert((room.tasks, id.clone()), ());
     }
 
-    /// `None` if the state has no such node.
+    /// Returns `None` if the state has no such node.
     pub fn room<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<Room<'a>> {
         Some(Room {
             load: self.loads.get(node_id)?.clone(),
@@ -82,13 +82,13 @@ impl Loads {
         })
     }
 
-    /// The room of every node, ordered by node id.
+    /// Every node with its load, ordered by node id.
     pub fn rooms<'a>(&self, state: &'a ClusterState) -> Vec<Room<'a>> {
         let pairs = state.nodes.values().zip(self.loads.values().cloned());
         pairs.map(|(node, load)| Room { node, load }).collect()
     }
 
-    /// The room of every node, ordered by the number of tasks and then by node id.
+    /// Every node with its load, ordered by the number of tasks and then by node id.
     pub fn emptiest_first<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = Room<'a>> {
         self.order.keys().filter_map(|(_, id)| self.room(state, id))
     }

@@ -31,7 +31,7 @@ pub struct Load {
     by_service: SharedMap<String, usize>,
 }
 
-/// The room of every node, ordered by node id. Reads all live tasks.
+/// Every node with its load, ordered by node id. Reads all live tasks.
 pub fn rooms(state: &ClusterState) -> Vec<Room<'_>> {
     state.nodes.keys().filter_map(|id| Room::of(state, id)).collect()
 }
@@ -45,7 +45,7 @@ impl Deref for Room<'_> {
 }
 
 impl<'a> Room<'a> {
-    /// `None` if the state has no such node.
+    /// Returns `None` if the state has no such node.
     pub fn of(state: &'a ClusterState, node_id: &str) -> Option<Room<'a>> {
         let node = state.nodes.get(node_id)?;
         let description = node.description.as_ref();
@@ -68,7 +68,7 @@ impl<'a> Room<'a> {
     pub fn add(&mut self, task: &Task, generic: &[GenericResource]) {
         let load = Arc::make_mut(&mut self.load);
         let (nano_cpus, memory) = reserved(&task.spec);
-        // A node may report any capacity.
+        // Saturate, because a node may report any capacity.
         load.nano_cpus = load.nano_cpus.saturating_sub(nano_cpus);
         load.memory = load.memory.saturating_sub(memory);
         load.generic.take(generic);
@@ -79,8 +79,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Undoes [`Room::add`]. Returns false if the totals do not tell the result, for example because another task may have the same port.
-    /// The node must then be counted anew.
+    /// Undoes [`Room::add`]. Returns false if the result cannot be derived from the totals, for example because another task may have the same port. The node's load must then be recomputed.
     pub(super) fn subtract(&mut self, task: &Task) -> bool {
         let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
         if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {

@@ -26,7 +26,7 @@ type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
 pub struct Tree {
-    /// The number of the service's tasks on all nodes in this branch, including nodes that have no room.
+    /// The number of the service's tasks on all nodes in this branch, including nodes that are full.
     tasks: usize,
     nodes: BinaryHeap<Reverse<NodeRank>>,
     numbers: BTreeMap<String, usize>,
@@ -74,8 +74,7 @@ impl Tree {
         Some((crowd, rank))
     }
 
-    /// Picks the best node and calls the closure with that node's number. The closure returns the node's new rank, or `None` if the
-    /// node is now full. This method returns false if no node has room.
+    /// Picks the best node and calls the closure with that node's index. The closure returns the node's new rank, or `None` if the node is now full. This method returns false if all nodes are full.
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
             self.nodes.extend(place(rank.number).map(Reverse));

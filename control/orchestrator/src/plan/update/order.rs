@@ -11,8 +11,7 @@ use crate::plan::slot::{new_task, serves};
 use crate::state::*;
 use crate::volume::local;
 
-/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving, or if the
-/// new task would wait for ever for the old task to make room.
+/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving, or if the new task would wait forever for the old task's resources.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);

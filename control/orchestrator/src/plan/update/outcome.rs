@@ -92,8 +92,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     false
 }
 
-/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `made` lists the update's new tasks, and
-/// `places` is the number of tasks to replace.
+/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is the number of tasks to replace.
 pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
     let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {

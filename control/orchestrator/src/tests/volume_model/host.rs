@@ -9,7 +9,7 @@ use super::oracle::Data;
 use crate::assign::assign;
 use crate::volume::records::node::{self, OnDisk, Step};
 
-/// The data of some volumes at one instant, by name.
+/// The data of some volumes at one point in time, by name.
 pub type Contents = BTreeMap<String, Option<Data>>;
 
 pub struct Snapshot {

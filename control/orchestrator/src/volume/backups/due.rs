@@ -1,4 +1,4 @@
-//! Decides when a backup is due, when it is late, when old backups are removed, and which jobs cannot end any more.
+//! Decides when a backup is due or late, when old backups are pruned, and which jobs must be cancelled because they cannot finish.
 
 use skep_model::*;
 
@@ -10,15 +10,15 @@ use crate::state::ClusterState;
 use crate::volume::local;
 use crate::volume::records::items::blocked;
 
-/// The pause after a backup that failed.
+/// The delay before a failed backup is retried.
 pub const RETRY: Nanos = 15 * 60 * SECOND;
 /// A backup counts as late this long after it was due.
 pub const GRACE: Nanos = 6 * 3600 * SECOND;
 const PRUNE_EVERY: Nanos = 24 * 3600 * SECOND;
-/// No backup runs while old backups are removed. The removal is ended when a backup has waited this long.
+/// How long a backup may wait for a prune job before that job is cancelled. No backup runs during a prune.
 pub const MAX_WAIT: Nanos = 3600 * SECOND;
 
-/// The changes that the leader should propose now. `new_id` makes object ids.
+/// Returns the changes that the leader should propose now. `new_id` generates object ids.
 pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() -> String) -> Vec<Change> {
     let mut changes: Vec<Change> = state
         .volume_jobs
@@ -55,7 +55,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     }
     let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_open());
     if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_EVERY {
-        // The node with the newest backup is known to reach the repository.
+        // Prune on the node with the newest backup, because it is known to reach the repository.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
@@ -65,7 +65,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     changes
 }
 
-/// A swap waits for its node to come back, because that node may have swapped some of the volumes.
+/// Cancels a job whose node is down. A job in the swap phase waits for its node to return instead, because some of the volumes may already be swapped.
 fn lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
     let is_lost = match job.phase() {
         VolumeJobPhase::Working => !state.may_run(&job.node_id),
@@ -80,7 +80,7 @@ fn lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
     })
 }
 
-/// Ends a removal of old backups that has held up a backup for too long. The repository stays valid wherever a removal stops.
+/// Cancels a prune job that has blocked a backup for too long. The repository stays valid no matter where a prune stops.
 fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
     let has_waited = |other: &VolumeJob| {
         other.kind() == VolumeJobKind::Backup
@@ -99,7 +99,7 @@ fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Chan
     })
 }
 
-/// Why the node's data must not become the newest backup of these volumes.
+/// Returns the reason if the node's data must not become the newest backup of these volumes.
 pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
@@ -117,7 +117,7 @@ pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Op
     })
 }
 
-/// Why no job may begin on these volumes now.
+/// Returns the reason if no job may start on these volumes now.
 pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     let moves = state.volume_moves.values().filter(|of| of.involves(node_id));
     let moving = moves
@@ -127,7 +127,7 @@ pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<S
     moving.or_else(|| local::open_job(state, node_id, volumes))
 }
 
-/// The schedules of the group's services. Empty if backups are made only by hand.
+/// Returns the schedules of the group's services. Empty if backups are only made manually.
 pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule> {
     let (Some(repository), Some(cluster)) = (&state.backup_repository, &state.cluster) else {
         return Vec::new();
@@ -137,13 +137,13 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
         .writers
         .iter()
         .map(|(service, _)| labels::schedule(&service.spec).unwrap_or(&repository.schedule));
-    // The text `off` is no schedule. All other texts were checked before they were stored.
+    // Only `off` fails to parse here. All other values were validated before they were stored.
     texts
         .filter_map(|text| Schedule::parse(text, zone).ok())
         .collect()
 }
 
-/// When the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
+/// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
 pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
     let (repository, schedules) = (state.backup_repository.as_ref()?, schedules(state, group));
     let records = group

@@ -1,4 +1,4 @@
-//! Builds what a node is told about backups: its jobs, and the repository's secrets while it needs them.
+//! Builds a node's backup assignments: its jobs, and the repository's secrets while it needs them.
 
 use skep_model::*;
 
@@ -33,7 +33,7 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
     items
 }
 
-/// A node makes one backup at a time. No backup runs while old ones are removed, because it could refer to data that is about to go.
+/// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it could refer to data that is about to be deleted.
 pub fn has_turn(state: &ClusterState, job: &VolumeJob) -> bool {
     let mut earlier = state
         .volume_jobs

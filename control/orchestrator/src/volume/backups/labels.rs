@@ -1,4 +1,4 @@
-//! Reads the labels that steer backups of volumes. Knows the images of clusters that copy their own data.
+//! Reads the labels that control volume backups. Also recognizes the images of clustered software that replicates its own data.
 
 use skep_model::*;
 
@@ -6,16 +6,16 @@ use crate::labels;
 use crate::placement::AFFINITY_LABEL;
 use crate::volume::local;
 
-/// The value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
+/// This label's value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
 pub const BACKUP: &str = "skep.volume.backup";
-/// A shell command that runs in the task's container before each backup.
+/// This label holds a shell command that runs in the task's container before each backup.
 pub const BEFORE: &str = "skep.volume.before";
-/// The longest time for which a backup may freeze the task.
+/// This label sets the maximum time for which a backup may freeze the task.
 pub const PAUSE: &str = "skep.volume.pause";
-/// The value of a schedule that is never due.
+/// The schedule value that disables backups.
 pub const OFF: &str = "off";
 
-/// The last parts of the names of images whose members copy data among themselves.
+/// The image names (last path component) of clustered software that replicates its own data.
 const CLUSTERS: [&str; 13] = [
     "cassandra",
     "cockroach",
@@ -31,7 +31,7 @@ const CLUSTERS: [&str; 13] = [
     "scylla",
     "zookeeper",
 ];
-/// Words that stand for such a cluster anywhere in the last part of an image's name.
+/// Substrings that identify such software anywhere in the last path component of an image name.
 const CLUSTER_WORDS: [&str; 4] = ["galera", "patroni", "repmgr", "spilo"];
 /// Options and variables that make MongoDB or MariaDB a member of such a cluster.
 const CLUSTER_OPTIONS: [&str; 4] = [
@@ -45,17 +45,17 @@ pub fn get<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
     spec.labels.get(name).map_or("", String::as_str)
 }
 
-/// The service's own schedule.
+/// Returns the service's own backup schedule, if it has one.
 pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
     Some(get(spec, BACKUP)).filter(|text| !["", "on", OFF].contains(text))
 }
 
-/// 0 if the service has no such label.
+/// Returns the maximum freeze time, or 0 if the service has no such label.
 pub fn pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, PAUSE).unwrap_or(0)
 }
 
-/// Why the task's volumes are neither saved nor restored for its sake.
+/// Returns the reason if this task's volumes are excluded from backups and restores. Another task may still include them.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let (spec, name, label) = (&service.spec, &service.spec.name, BACKUP);
     let requested = get(spec, label);
@@ -77,12 +77,12 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     }
 }
 
-/// Whether [`is_cluster`] keeps the service from having backups. The label [`BACKUP`] overrules that.
+/// Whether the service is excluded from backups because of [`is_cluster`]. The label [`BACKUP`] overrides that.
 pub fn copies_itself(spec: &ServiceSpec) -> bool {
     is_cluster(spec) && ["", OFF].contains(&get(spec, BACKUP))
 }
 
-/// Whether the service is a member of a cluster that copies its own data. An old disk under a member's identity can break such a cluster.
+/// Whether the service is a member of a cluster that replicates its own data. Restoring stale data under a member's identity can break such a cluster.
 pub fn is_cluster(spec: &ServiceSpec) -> bool {
     let container = &spec.task.container;
     let path = container.image.split('@').next().unwrap_or_default();

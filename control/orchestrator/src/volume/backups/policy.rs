@@ -1,4 +1,4 @@
-//! Decides which volumes have backups, which of them are saved at one point in time, and why a volume is left out.
+//! Decides which volumes are backed up, which of them must be saved at the same point in time, and why a volume is excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::state::ClusterState;
 use crate::volume::local;
 use crate::volume::moves::Users;
 
-/// Volumes on one node that are saved at one point in time, because tasks write to several of them.
+/// Volumes on one node that are saved at the same point in time, because tasks write to several of them.
 #[derive(Default)]
 pub struct ConsistencyGroup<'a> {
     pub volumes: BTreeSet<String>,
@@ -17,11 +17,11 @@ pub struct ConsistencyGroup<'a> {
     pub writers: Vec<(&'a Service, &'a Task)>,
 }
 
-/// The volumes that tasks use on one node.
+/// The backup policy for the volumes that tasks use on one node.
 #[derive(Default)]
 pub struct Policy<'a> {
     pub groups: Vec<ConsistencyGroup<'a>>,
-    /// Why each of the other volumes has no backups.
+    /// The volumes that are not backed up, each with the reason.
     pub left_out: BTreeMap<String, String>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> Policy<'a> {
             policy.left_out.extend(all.map(|volume| (volume, reason.clone())));
         }
         for (service, task, mut volumes) in writers {
-            // The data of a cluster stays out even if a helper writes to the same volume.
+            // A cluster's volume stays excluded even if another task writes to it too.
             volumes.retain(|volume| !of_clusters.contains_key(volume));
             let writers = vec![(service, task)];
             policy.add(ConsistencyGroup { volumes, writers });

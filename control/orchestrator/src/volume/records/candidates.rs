@@ -1,4 +1,4 @@
-//! Tells users why the tasks of a volume wait, and which data `skep volume choose` offers.
+//! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose` offers.
 
 use skep_model::*;
 
@@ -9,17 +9,17 @@ use crate::duration::age;
 use crate::state::ClusterState;
 use crate::volume::local;
 
-/// Data that a person can choose.
+/// A version of the volume's data that a user can choose.
 pub struct Candidate {
     /// The argument of `skep volume choose`.
     pub name: String,
     pub description: String,
-    /// The time of the data, if it is known.
+    /// The timestamp of the data, if it is known.
     pub at: Option<Timestamp>,
 }
 
 impl Candidate {
-    /// Gives an age if `now` is set. A text that is stored must not change with time, so it gives the timestamp instead.
+    /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it then shows a timestamp, which does not go stale.
     pub fn text(&self, now: Option<Timestamp>) -> String {
         let when = match (self.at, now) {
             (Some(at), Some(now)) => format!(", {} old", age(now.saturating_sub(at) / SECOND)),
@@ -33,7 +33,7 @@ impl Candidate {
     }
 }
 
-/// The candidates for the volume: first the data on nodes, then the copy, the backup, and `empty`.
+/// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and `empty`.
 pub fn of(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     let mut all = Vec::new();
     let mut add = |name: String, description: &str, at| {
@@ -80,7 +80,7 @@ pub fn of(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     all
 }
 
-/// How commands name the volume: by its name if that is unique, else by its id.
+/// Returns how commands refer to the volume: by its name if that is unique, and otherwise by its id.
 pub fn reference<'a>(state: &ClusterState, record: &'a VolumeRecord) -> &'a str {
     match local::named(state, &record.name).nth(1) {
         Some(_) => &record.id,
@@ -99,7 +99,7 @@ pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str 
     }
 }
 
-/// What keeps the tasks from starting.
+/// Describes what keeps the tasks from starting.
 pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> String {
     let (name, host) = (&record.name, &record.hostname);
     let unavailable = || match record.state() {
@@ -140,7 +140,7 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
     }
 }
 
-/// The command that lets the tasks start.
+/// Returns the command that the user can run to unblock the tasks.
 pub fn remedy(group: &Group, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> String {
     let state = group.state;
     match reason {
@@ -157,7 +157,7 @@ pub fn remedy(group: &Group, record: &VolumeRecord, reason: Reason, now: Option<
     }
 }
 
-/// The command that chooses the volume's data, with all candidates.
+/// Returns the `skep volume choose` command for the volume, with all candidates.
 pub fn command(group: &Group, record: &VolumeRecord, now: Option<Timestamp>) -> String {
     let state = group.state;
     let mut candidates = of(state, record);
@@ -186,7 +186,7 @@ pub fn command(group: &Group, record: &VolumeRecord, now: Option<Timestamp>) -> 
     )
 }
 
-/// The error of a task that waits.
+/// Returns the error message of a waiting task.
 pub fn error(group: &Group, record: &VolumeRecord, reason: Reason) -> String {
     let problem = problem(group.state, record, reason);
     format!("{problem}. Run {}", remedy(group, record, reason, None))

@@ -1,4 +1,4 @@
-//! Turns a candidate of `skep volume choose` into the change that carries it out.
+//! Converts a candidate of `skep volume choose` into the change that applies it.
 
 use skep_model::*;
 
@@ -21,7 +21,7 @@ pub enum Choice {
 /// Finds a volume by its id, or by its name if that is unique.
 ///
 /// # Errors
-/// The text is for users.
+/// No volume matches, or the name is ambiguous. The message is user-facing.
 pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRecord, String> {
     if let Some(record) = state.volumes.get(reference) {
         return Ok(record);
@@ -42,10 +42,10 @@ pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRe
     }
 }
 
-/// `new_id` is the id for a job or a move.
+/// Builds the change that applies `choice`. `new_id` is used if the change starts a job or a move.
 ///
 /// # Errors
-/// The candidate does not exist, or cannot be used now. The text is for users.
+/// The candidate does not exist, or cannot be used now. The message is user-facing.
 pub fn change(
     state: &ClusterState,
     record: &VolumeRecord,
@@ -63,7 +63,7 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The choice gives up the standby, which may be the only data that is still reachable.
+            // The node must be up, because this choice discards the standby copy, which may be the only reachable data.
             if !state.may_run(&choose.node_id) {
                 return Err(format!(
                     "node {reference} is down: start it first, or choose other data"
@@ -94,7 +94,7 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
     }
 }
 
-/// A node that works gets the copy back. Otherwise the copy takes over on its own node.
+/// Restores the standby copy to the volume's node if that node is healthy. Otherwise fails over to the standby node.
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
         lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;

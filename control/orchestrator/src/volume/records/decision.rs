@@ -1,4 +1,4 @@
-//! The rule that decides what the tasks of a group of volumes may start on.
+//! Decides which data the tasks of a group of volumes may start on.
 
 use skep_model::*;
 
@@ -7,10 +7,9 @@ use super::lookup;
 use crate::state::ClusterState;
 
 pub enum Decision<'a> {
-    /// The volumes have their valid data, or it is settled where they get it from.
+    /// The tasks may start: the volumes have valid data, or its source is already decided.
     Start,
-    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each gets a new generation that
-    /// begins with its backup, or without data if it has none.
+    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume gets a new generation that starts from its backup, or empty if it has none.
     Recover(Vec<&'a VolumeRecord>),
     /// The tasks wait because of this volume.
     Wait(&'a VolumeRecord, Reason<'a>),
@@ -18,17 +17,17 @@ pub enum Decision<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reason<'a> {
-    /// The record is unverified, and this node has not reported its volumes.
+    /// The record is unverified, and the given node has not reported its volumes yet.
     Unscanned(&'a str),
-    /// This node has a newer generation.
+    /// The given node has a newer generation.
     NewerOn(&'a str),
-    /// The tasks also need this volume, which is on another node.
+    /// The tasks also need the given volume, which is on another node.
     Split(&'a VolumeRecord),
-    /// The data is unavailable, and a person must choose what replaces it.
+    /// The data is unavailable, and a user must choose what replaces it.
     Unavailable,
-    /// The data is unavailable, and its backup is not from the same time as the data of this volume.
+    /// The data is unavailable, and its backup is from a different time than the data of the given volume.
     Inconsistent(&'a VolumeRecord),
-    /// The backup would be restored, but each node uses another volume of that name. Only `placement.rs` finds this.
+    /// The backup would be restored, but every node already uses another volume of that name. Only `placement.rs` returns this reason.
     NoFreeNode,
 }
 
@@ -64,7 +63,7 @@ pub fn decide<'a>(group: &Group<'a>) -> Decision<'a> {
     }
 }
 
-/// A node that is not down, and has yet to report its volumes.
+/// Returns a node that is not down and has not reported its volumes yet.
 pub fn pending_scan(state: &ClusterState) -> Option<&str> {
     let mut nodes = state.volume_scans.keys().map(String::as_str);
     nodes.find(|node_id| state.may_run(node_id))
@@ -78,7 +77,7 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
             record.source() == VolumeSource::Adopt && found == VolumeState::Mismatch && !is_lost
         }
         (true, _) if is_lost => true,
-        // The node adopts what it finds if nothing else is known.
+        // The node adopts whatever is on its disk if no other data is known.
         (true, VolumeState::Missing | VolumeState::Unmarked | VolumeState::Unreadable) => {
             !may_adopt(state, record)
         }
@@ -86,7 +85,7 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether no other data of the volume is known, and none can become known.
+/// Whether the node may adopt what is on its disk. That requires that no other data of the volume is known, or can still turn up.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }
@@ -96,7 +95,7 @@ pub fn may_be_outdated(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_unverified && (!state.volume_scans.is_empty() || lookup::newer_replica(record).is_some())
 }
 
-/// Why data other than the volume's recorded backup may be the newest.
+/// Returns the reason if automatic recovery is unsafe, because data newer than the recorded backup may exist.
 fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
     let state = group.state;
     if let Some(node_id) = state.volume_scans.keys().next().filter(|_| record.is_unverified) {
@@ -113,7 +112,7 @@ fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Optio
     (is_doubtful || has_newer).then_some(Reason::Unavailable)
 }
 
-/// A volume that would be restored, and another volume whose data would be from another time.
+/// Finds a volume that would be restored, and another volume whose data would then be from a different time.
 fn inconsistency<'a>(
     group: &Group<'a>,
     gone: &[&'a VolumeRecord],

@@ -1,4 +1,4 @@
-//! Finds the volumes that belong together because tasks link them. They stay on one node, and come from one point in time.
+//! Finds the volumes that belong together because tasks mount several of them. They must stay on one node, and their data must be from the same point in time.
 
 use skep_model::*;
 
@@ -10,7 +10,7 @@ use crate::volume::local;
 pub struct Group<'a> {
     pub state: &'a ClusterState,
     pub volumes: Vec<&'a VolumeRecord>,
-    /// The tasks that mount the volumes. A task without an id stands for a slot.
+    /// The tasks that mount the volumes. A task without an id is a placeholder for a slot.
     pub tasks: Vec<Task>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Group<'a> {
         group
     }
 
-    /// Adds the other volumes of all tasks that mount one of the group's.
+    /// Transitively adds the other volumes of every task that mounts one of the group's volumes.
     fn close(&mut self) {
         let state = self.state;
         let mut next = 0;
@@ -73,7 +73,7 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Whether a backup may take the place of the volume's data. Labels switch that off, and an old disk can break a cluster.
+    /// Whether a backup may replace the volume's data. Labels can disable that, and stale data can break clustered software.
     pub fn uses_backups(&self, record: &VolumeRecord) -> bool {
         let writers: Vec<(&Service, &Task)> = (self.tasks.iter())
             .filter(|task| local::written_by(self.state, task).contains(&record.name))
@@ -86,7 +86,7 @@ impl<'a> Group<'a> {
         writers.is_empty() || is_saved && !is_cluster
     }
 
-    /// The backup that replaces the volume's data if that is lost.
+    /// Returns the backup that would replace the volume's data if the data were lost.
     pub fn backup_of(&self, record: &'a VolumeRecord) -> Option<&'a BackupRef> {
         record.backup.as_ref().filter(|_| self.uses_backups(record))
     }

@@ -1,4 +1,4 @@
-//! Builds what a node is told about its volumes: the markers to expect, and what to do if the data has another marker.
+//! Builds a node's volume assignments: the markers to expect, and what to do if the data has a different marker.
 
 use skep_model::*;
 
@@ -49,7 +49,7 @@ fn item(state: &ClusterState, record: &VolumeRecord) -> VolumeItem {
     }
 }
 
-/// Why the volume must not be used, for users. Takes almost no time for a volume that is in place.
+/// Returns a user-facing reason if the volume must not be used. The check is cheap for a volume that is in place.
 pub fn blocked(state: &ClusterState, record: &VolumeRecord) -> Option<String> {
     if !may_be_outdated(state, record) && !record.state().is_unavailable() {
         return None;

@@ -1,4 +1,4 @@
-//! Finds the records of a task's volumes, and tells what is known about one record.
+//! Finds the records of a task's volumes, and answers queries about a single record.
 
 use skep_model::*;
 
@@ -7,19 +7,19 @@ use crate::volume::backups::labels::exclusion;
 use crate::volume::local;
 use crate::{constraint, imported, placement};
 
-/// A host that joins again may do so this long before the managers count its old node as down.
+/// A host may rejoin up to this long before its old node is marked down, and still count as the same host.
 const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
 
-/// A local volume or labelled folder that a task mounts.
+/// A local volume or labelled directory that a task mounts.
 pub struct LocalMount {
     pub name: String,
-    /// The task's slot keeps its volume on whichever node. Otherwise each node has a volume of its own, as for a global service.
+    /// Whether the volume belongs to the task's slot, on whichever node. If false, each node has its own volume, as for a global service.
     pub follows_slot: bool,
-    /// The task's data is worth a record. That is not so if the task only reads it, or if it is a cache.
+    /// Whether the volume needs a record. It does not if the task only reads it, or if it is a cache.
     pub needs_record: bool,
 }
 
-/// The task's local mounts, except those that are named after the task.
+/// Returns the task's local mounts, except those that are named after the task.
 pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
     let Some(service) = state.services.get(&task.service_id) else {
         return Vec::new();
@@ -42,7 +42,7 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
     named.chain(folders).map(mount).collect()
 }
 
-/// The volumes that the task's slot has used under the names that the task mounts.
+/// Returns the volumes that the task's slot has used before and that the task still mounts.
 pub fn own<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
     let mounts = mounts(state, task);
     if mounts.is_empty() {
@@ -58,7 +58,7 @@ pub fn own<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
         .collect()
 }
 
-/// The volumes that decide where the task runs: its slot's own, and those that it shares with another service or inherits.
+/// Returns the volumes that determine where the task runs: those of its slot, and those that it shares with another service or inherits.
 pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
     let mut records = own(state, task);
     for mount in mounts(state, task) {
@@ -81,19 +81,19 @@ pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord
     records
 }
 
-/// The only volume of this name, if the task may use it. Replicas that mount the same name each get a volume of their own.
+/// Returns the only volume of this name, if the task may use it. Replicas that mount the same name each get their own volume.
 fn shared<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = local::named(state, name).filter(|record| has_history(state, record));
     let record = records.next().filter(|_| records.next().is_none())?;
     let is_allowed = !record.left.is_empty() || allows(state, task, &record.node_id);
-    // The tasks of a job spread over the nodes.
+    // The tasks of a job do not share a volume, so that they can spread over the nodes.
     let is_of_job =
         |user: &String| slot_of(state, user).is_some_and(|(service, _)| service.id == task.service_id);
     let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_of_job);
     (is_allowed && !is_taken && local::unique_of(state, task).contains(name)).then_some(record)
 }
 
-/// The node's volume of this name, or the lost volume of an earlier node with the same host name.
+/// Returns the node's volume of this name, or else the lost volume of an earlier node with the same host name.
 fn of_host<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local::record(state, node_id, name).or_else(|| {
@@ -109,7 +109,7 @@ pub fn allows(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     node.is_none_or(|node| constraint::unmet(texts, node).is_none())
 }
 
-/// A task without an id that stands for a slot of the service.
+/// Builds a placeholder task, without an id, for a slot of the service.
 pub fn placeholder(service: &Service, slot: u64) -> Task {
     Task {
         service_id: service.id.clone(),
@@ -130,7 +130,7 @@ pub fn slot_of<'a>(state: &'a ClusterState, user: &str) -> Option<(&'a Service, 
     Some((state.service_named(name)?, slot.parse().ok()?))
 }
 
-/// The tasks of a user, including those that have ended.
+/// Returns the tasks of an entry in [`VolumeRecord::users`], including those that have ended.
 pub fn tasks_of<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
     slot_of(state, user).into_iter().flat_map(|(service, slot)| {
         let tasks = state.tasks.by(By::Service, &service.id).map(|task| &**task);
@@ -143,7 +143,7 @@ pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl
     local::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
 }
 
-/// Whether a task of one of the volume's users is wanted on this node, although the data has left it.
+/// Whether a task of one of the volume's users should still run on this node, although the data has moved away.
 pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
     let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
@@ -154,7 +154,7 @@ pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
 
-/// Whether the volume's users must run on its node. A volume that no task has run on does not hold a task that fails to start.
+/// Whether the volume's users must run on its node. A volume on which no task has ever run does not pin a task that fails to start.
 pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
     let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
     !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
@@ -165,7 +165,7 @@ fn has_history(state: &ClusterState, record: &VolumeRecord) -> bool {
         && (record.has_data() || record.backup.is_some() || is_pinned(state, record))
 }
 
-/// Whether a restore or a move works on the volume.
+/// Whether a restore or a move of the volume is in progress.
 pub fn is_being_replaced(state: &ClusterState, record: &VolumeRecord) -> bool {
     let name = std::slice::from_ref(&record.name);
     let mut jobs = state.volume_jobs.values();
@@ -176,7 +176,7 @@ pub fn is_being_replaced(state: &ClusterState, record: &VolumeRecord) -> bool {
         })
 }
 
-/// The newest complete copy of the volume, if it is newer than the recorded backup.
+/// Returns the volume's newest complete standby copy, if it is newer than the recorded backup.
 pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Option<&'a VolumeReplication> {
     let name = std::slice::from_ref(&record.name);
     let replications = state
@@ -191,18 +191,17 @@ pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Opt
         .max_by_key(|replication| replication.standby.at)
 }
 
-/// Whether the volume may have data in a backup or a copy.
+/// Whether the volume may have data in a backup or a standby copy.
 pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. A generation that had no data yet when the state was
-/// saved may have been placed on any node since.
+/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the state was saved, a replica of that same generation counts too. It may have been placed on any node since.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// The newest generation that a node has from a history that the managers have lost.
+/// Returns the newest replica that is ahead of an unverified record. It stems from history that the managers have lost.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -210,8 +209,7 @@ pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
         .max_by_key(|replica| replica.marker.generation)
 }
 
-/// The valid data on a host that has joined again as a new node. A node that joined while the old one was up is a clone, and its
-/// data is out of date.
+/// Returns the valid data on a host that has rejoined as a new node. A node that joined while the old one was still up is a clone, and its data is stale.
 pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> Option<&'a VolumeReplica> {
     let lost_at = match state.nodes.get(&record.node_id) {
         Some(node) if node.state() == NodeState::Down => node.down_since,
@@ -230,7 +228,7 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
     })
 }
 
-/// The volume that has taken the place of `lost` in this swarm: it has the same name, and one of the same users or the same host.
+/// Returns the volume that has replaced `lost` in this swarm. It has the same name, and shares a user or the host with it.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
     local::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,

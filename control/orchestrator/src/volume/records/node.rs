@@ -1,16 +1,15 @@
-//! The node's side of the rule: compares what is on the disk with a [`VolumeItem`]. `agent/src/volumes/` reads the disk, and carries
-//! out the steps.
+//! The node's part of the decision: compares the state on disk with a [`VolumeItem`]. `agent/src/volumes/` reads the disk, and executes the steps.
 
 use skep_model::*;
 
-/// What a node has under a volume's name.
+/// What a node finds on disk under a volume's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OnDisk {
-    /// The data is not on this node, or the name stands for a file.
+    /// Whether the data is stored outside this node, or the name refers to a file.
     pub is_external: bool,
-    /// The volume's folder exists.
+    /// Whether the volume's directory exists.
     pub exists: bool,
-    /// That folder is not empty.
+    /// Whether that directory has any content.
     pub has_data: bool,
     pub marker: Option<VolumeMarker>,
 }
@@ -21,13 +20,13 @@ pub enum Step {
     Use,
     /// Write the expected marker beside the data.
     Mark,
-    /// Nothing yet: Docker creates the volume with the container.
+    /// Do nothing yet, because Docker creates the volume together with the container.
     Create,
-    /// Retain the data under another name, and mark an empty folder.
+    /// Retain the data under another name, and write the marker for an empty directory.
     Reset,
-    /// Retain the data under another name, restore [`VolumeItem::backup`], and mark it.
+    /// Retain the data under another name, restore [`VolumeItem::backup`], and write the marker.
     Restore,
-    /// The reason, for users.
+    /// The task must wait. The string is the user-facing reason.
     Wait(String),
 }
 
@@ -65,13 +64,13 @@ pub fn state(item: &VolumeItem, disk: &OnDisk) -> VolumeState {
     }
 }
 
-/// The marker, if it is one of this volume and the folder exists.
+/// Returns the marker on disk, if it belongs to this volume and the directory exists.
 fn own<'a>(item: &VolumeItem, disk: &'a OnDisk) -> Option<&'a VolumeMarker> {
     let marker = disk.marker.as_ref();
     marker.filter(|marker| disk.exists && marker.id == item.expected.id)
 }
 
-/// Whether the node has the data that the managers took for lost.
+/// Whether the node still has the data that the managers considered lost.
 fn is_resumed(item: &VolumeItem, disk: &OnDisk) -> bool {
     let lost = VolumeMarker {
         generation: item.resumes,

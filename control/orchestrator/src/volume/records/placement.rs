@@ -12,11 +12,11 @@ use crate::volume::local::{self, Bar};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
-    /// The task has recorded volumes. They decide, and the history of its slot does not.
+    /// Whether the task has recorded volumes. If so, they determine its node, rather than the history of its slot.
     pub is_recorded: bool,
     /// The only node that may run the task.
     pub node_id: Option<&'a str>,
-    /// Why no node may run the task now, for users.
+    /// A user-facing reason if no node may run the task now.
     pub blocked: Option<String>,
     /// The nodes that must not get the task.
     pub bars: Vec<Bar>,
@@ -57,7 +57,7 @@ fn is_in_transit(state: &ClusterState, record: &VolumeRecord) -> bool {
     lookup::is_lost(state, record) && lookup::is_being_replaced(state, record)
 }
 
-/// Why no node may run the group's tasks, and the volume that causes it.
+/// Returns the reason if no node may run the group's tasks, together with the volume that causes it.
 pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
     if let Decision::Wait(record, reason) = decide(group) {
         return Some((record, reason));
@@ -73,7 +73,7 @@ pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, R
     is_full.then_some((record, Reason::NoFreeNode))
 }
 
-/// The nodes that cannot take the group's volumes that have no node yet.
+/// Returns the nodes that cannot take those volumes of the group that have no node yet.
 fn bars(group: &Group, is_pinned: bool) -> Vec<Bar> {
     let state = group.state;
     let (mut bars, mut last_resort) = (Vec::new(), Vec::new());
@@ -125,7 +125,7 @@ fn bars(group: &Group, is_pinned: bool) -> Vec<Bar> {
     bars
 }
 
-/// Whether the volume's backup will replace what its next node has under that name.
+/// Whether the volume's backup will be restored over whatever its next node has under that name.
 fn needs_restore(group: &Group, record: &VolumeRecord) -> bool {
     match record.has_data() {
         true => lookup::is_lost(group.state, record) && group.backup_of(record).is_some(),
@@ -133,7 +133,7 @@ fn needs_restore(group: &Group, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether `other` only belongs to replicas of the same services as `record`, and these replicas were scaled away.
+/// Whether `other` belongs only to replicas of the same services as `record`, and these replicas were removed by scaling down.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {

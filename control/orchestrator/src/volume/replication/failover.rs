@@ -1,6 +1,4 @@
-//! Decides whether a copy can take over from a node that is down, and builds the move that does it. `core/plan/moves.rs` takes that
-//! move from the phase `Sending` on: the standby node unpacks the copy, the tasks start there, and the source retains its newer data
-//! when it comes back.
+//! Decides whether a standby can take over from a node that is down, and builds the move that does so. `core/plan/moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its copy, and the tasks start there. When the source comes back, it retains its newer data.
 
 use skep_model::*;
 
@@ -10,7 +8,7 @@ use crate::volume::moves::Users;
 use crate::volume::records::group::Group;
 use crate::volume::records::{candidates, lookup};
 
-/// The complete copies of these volumes on the node, newest first.
+/// Returns the complete standby copies of the node's `volumes`, newest first.
 pub fn complete_standbys<'a>(
     state: &'a ClusterState,
     node_id: &str,
@@ -27,8 +25,7 @@ pub fn complete_standbys<'a>(
     replications
 }
 
-/// Whether the node can still provide the data of these volumes, so that no copy may take over. A node that cannot run tasks may
-/// have a dead disk.
+/// Whether the node can still provide the data of these volumes, in which case no standby may take over. A node that cannot run tasks does not count, because its disk may have failed.
 pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool {
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names
@@ -39,7 +36,7 @@ pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool
         && !records.any(|record| record.state().is_unavailable())
 }
 
-/// The node's copies that are the newest known data of a volume.
+/// Returns the standby copies that hold the newest known data of one of the node's volumes.
 fn needed_standbys<'a>(
     state: &'a ClusterState,
     node_id: &'a str,
@@ -62,7 +59,7 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a str) -> impl Iterator<It
     records.filter(move |record| record.node_id == node_id && record.has_data())
 }
 
-/// The command that goes on with a volume of the node, if its host has joined again with the data.
+/// Returns advice on how to recover a volume of the node, if its host has rejoined with the data.
 fn rejoined(state: &ClusterState, node_id: &str) -> Option<String> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
@@ -77,7 +74,7 @@ fn rejoined(state: &ClusterState, node_id: &str) -> Option<String> {
     })
 }
 
-/// Tells users how to go on while a node with data is down.
+/// Tells users how to recover while a node with data is down.
 pub fn way_out(state: &ClusterState, node_id: &str) -> String {
     let name = candidates::node_reference(state, node_id);
     if let Some(advice) = rejoined(state, node_id) {
@@ -108,10 +105,10 @@ pub fn way_out(state: &ClusterState, node_id: &str) -> String {
     format!("start {name} again; or, if it is lost for good, go on with {data}: docker node rm {name}")
 }
 
-/// The fail-over of these volumes and of those that belong to them. The move has no id yet.
+/// Builds the failover of these volumes and of the others in their group. The returned move has no id yet.
 ///
 /// # Errors
-/// Why no copy can take over now. The text is for users.
+/// No standby can take over now. The message is user-facing.
 pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Result<VolumeMove, String> {
     if has_source(state, node_id, volumes) {
         let name = state.name_of_node(node_id);
@@ -161,12 +158,12 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
     newest.or_else(|reason| results.find_map(Result::ok).ok_or(reason))
 }
 
-/// The fail-over of one of these volumes from the node that is not decided yet.
+/// Returns the undecided failover of one of these volumes away from the node, if any.
 pub fn under_way<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
     of_volumes(state, node_id, volumes).find(|of| !of.phase().is_decided())
 }
 
-/// All fail-overs of one of these volumes from the node.
+/// Returns all failovers of any of these volumes away from the node.
 pub fn of_volumes<'a>(
     state: &'a ClusterState,
     node_id: &str,
@@ -180,7 +177,7 @@ pub fn of_volumes<'a>(
     })
 }
 
-/// The names under which nodes have kept the data that a fail-over left behind, each with its fail-over.
+/// Returns the names under which source nodes have retained their data after a failover, each with its failover.
 pub fn left_behind(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
     let all = state
         .volume_moves
@@ -189,7 +186,7 @@ pub fn left_behind(state: &ClusterState) -> impl Iterator<Item = (&String, &Volu
     all.flat_map(|of| of.source.kept.iter().map(move |name| (name, &**of)))
 }
 
-/// Why the node must not be removed yet. Its tasks would start elsewhere without their data, although there is a copy.
+/// Returns the reason if the node must not be removed yet. Its tasks would start elsewhere without their data, although a standby copy exists.
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
     // A standby node that is down may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {

@@ -1,4 +1,4 @@
-//! Builds what a node is told about copies and leases.
+//! Builds a node's assignments for replication and leases.
 
 use skep_model::*;
 
@@ -68,7 +68,7 @@ fn replication_item(
     let is_restored = state.volume_jobs.values().any(|job| {
         job.kind() == VolumeJobKind::Restore && job.shares(&replication.from, &replication.volumes).is_some()
     });
-    // The standby node may have to send the data for a restore.
+    // A restore pauses only the source, because the standby node may have to send the data for it.
     let is_paused = is_source && (is_restored || replication.is_forbidden)
         || failover::under_way(state, &replication.from, &replication.volumes).is_some();
     ReplicationItem {

@@ -1,4 +1,4 @@
-//! Reads and checks the labels that steer copies of volumes and their fail-over.
+//! Reads and validates the labels that control volume replication and failover.
 
 use skep_model::*;
 
@@ -7,28 +7,28 @@ use crate::labels;
 use crate::state::ClusterState;
 use crate::volume::backups::labels::{OFF, get};
 
-/// The value is `off`, `on`, or the time between two copies.
+/// This label's value is `off`, `on`, or the replication interval.
 pub const REPLICATION: &str = "skep.volume.replication";
-/// The constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, the label sets the default.
+/// This label holds the constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, it sets the default.
 pub const NODES: &str = "skep.volume.replication-nodes";
 pub const ALL_NODES: &str = "all";
-/// The longest time for which a copy may freeze the task.
+/// This label sets the maximum time for which replication may freeze the task.
 pub const PAUSE: &str = "skep.volume.replication-pause";
-/// For how long the task's node must be away before its copy takes over by itself, or `never`.
+/// This label sets how long the task's node must be unreachable before an automatic failover. The value may also be `never`.
 pub const FAILOVER: &str = "skep.volume.failover";
 
 pub const DEFAULT_INTERVAL: Nanos = 60 * SECOND;
 pub const DEFAULT_PAUSE: Nanos = SECOND;
 
 /// # Errors
-/// The text is no time between two copies.
+/// The text is not a valid replication interval.
 pub fn parse_interval(text: &str) -> Result<Nanos, String> {
     labels::parse_duration(REPLICATION, text)
         .ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
 }
 
 /// # Errors
-/// The text is no value of the label [`NODES`].
+/// The text is not a valid value for the label [`NODES`].
 pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
     match text {
         ALL_NODES => Ok(Vec::new()),
@@ -50,7 +50,7 @@ pub fn default_nodes(state: &ClusterState) -> &str {
     label.map_or(ALL_NODES, String::as_str)
 }
 
-/// The service's own time between two copies.
+/// Returns the service's own replication interval, if it has one.
 pub fn interval(spec: &ServiceSpec) -> Option<Nanos> {
     labels::duration(&spec.labels, REPLICATION)
 }
@@ -63,7 +63,7 @@ pub fn failover(spec: &ServiceSpec) -> Option<Nanos> {
     labels::duration(&spec.labels, FAILOVER)
 }
 
-/// Whether the label [`REPLICATION`] asks for copies.
+/// Whether the label [`REPLICATION`] enables replication.
 pub fn is_on(spec: &ServiceSpec) -> bool {
     get(spec, REPLICATION) == "on" || interval(spec).is_some()
 }

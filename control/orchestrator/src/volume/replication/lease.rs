@@ -1,12 +1,8 @@
-//! The leader's role in the leases that make an automatic fail-over safe. Chooses the witnesses, and decides when a copy takes over.
-//! `agent/src/leases/core/` has the parts of the nodes.
+//! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when a standby takes over. The nodes' side is in `agent/src/leases/core/`.
 //!
-//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together with the node itself,
-//! they are a majority. That needs no manager. A copy takes over only after more than half of the witnesses have *voted*: each has
-//! heard nothing for the whole wait, and has stored that it will never renew this epoch again. So the lease has run out for good.
+//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together with the node itself, they form a majority. Renewal needs no manager. A standby takes over only after more than half of the witnesses have *voted*. A witness votes once it has received nothing for the whole failover timeout, and has durably recorded that it will never renew this epoch again. The lease has then expired permanently.
 //!
-//! Each change of the witnesses or of the wait begins a new *epoch*. Votes count only when the node has *armed* that epoch: it has
-//! stored the new terms, and no longer relies on renewals of an earlier epoch.
+//! Each change of the witnesses or of the timeout begins a new *epoch*. Votes count only after the node has *armed* that epoch, which means that it has stored the new terms and no longer relies on renewals of an earlier epoch.
 
 use skep_model::*;
 
@@ -15,7 +11,7 @@ use super::policy::{ConsistencyGroup, is_too_old};
 use crate::root::digest;
 use crate::state::ClusterState;
 
-/// The pause after an automatic fail-over that failed or was cancelled.
+/// The delay before retrying an automatic failover that failed or was cancelled.
 const RETRY_DELAY: Nanos = 5 * 60 * SECOND;
 
 pub fn plan(
@@ -39,7 +35,7 @@ pub fn plan(
             .lease(state)
             .filter(|lease| !needed.contains(&&lease.terms.id));
         if state.is_ready(group.node_id) {
-            // Without enough nodes, the lease ends, and only a person can start a fail-over.
+            // Without enough nodes, the lease is removed, and only a user can start a failover.
             let Some(witnesses) = witnesses(state, group, lease) else {
                 continue;
             };
@@ -65,8 +61,7 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::of_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // The witnesses stop renewing a removed lease, so its node has to hear of the removal. A lost lease stays until the node has
-        // ended the tasks.
+        // Witnesses stop renewing a removed lease, so remove it only when its node can learn of that. A lost lease stays until the node has stopped the tasks.
         let has_heard = state.is_ready(&lease.node_id) && !failovers.any(|of| of.involves(&lease.node_id));
         if has_heard || !state.nodes.contains_key(&lease.node_id) {
             plan.removed_leases.push(lease.terms.id.clone());
@@ -74,7 +69,7 @@ pub fn plan(
     }
 }
 
-/// Whether the copy was too old already when the node was last heard. Only a person may give up that many writes.
+/// Whether the standby copy was already too old at the last contact with the node. Only a user may decide to lose that many writes.
 pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, of: &VolumeMove) -> bool {
     let replication = of
         .recovery_point
@@ -83,12 +78,12 @@ pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, of: &VolumeMove
     replication.is_none_or(|replication| is_too_old(replication, lease.last_contact_at))
 }
 
-/// The key for the messages between the lease's node and one witness.
+/// Derives the key for the messages between the lease's node and one witness.
 pub fn key_for(terms: &LeaseTerms, witness_id: &str) -> String {
     hex::encode(digest(&format!("{}/{witness_id}", terms.key)))
 }
 
-/// `None`: the present epoch is still right.
+/// Returns the lease for the next epoch, or `None` if the current epoch is still up to date.
 fn next_epoch(
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,
@@ -120,10 +115,9 @@ fn next_epoch(
     })
 }
 
-/// Two or four witnesses, sorted. `None`: the swarm has fewer than three nodes.
+/// Chooses two or four witnesses, and returns them sorted. Returns `None` if the swarm has fewer than three nodes.
 ///
-/// Nodes that are up come first. Workers come before managers, and there are four witnesses only if two of them are workers. So the loss
-/// of all managers freezes nothing while another worker lives. Among equals, the present witnesses stay, and then comes the copy's standby node.
+/// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if two of them are workers. So losing all managers freezes no task as long as another worker is up. Ties go to the current witnesses, and then to the standby node.
 fn witnesses(
     state: &ClusterState,
     group: &ConsistencyGroup,

@@ -1,7 +1,6 @@
-//! Decides which node holds each copy, when a copy gets another standby node, and when a copy is removed.
+//! Decides which node holds each standby copy, when that node is replaced, and when a copy is removed.
 //!
-//! A copy is removed at once only if a user has switched it off, or if a better copy of the same volumes is complete. No copy is
-//! removed while its source is away, because it may be all that is left of the data.
+//! A copy is removed immediately only if a user has disabled replication, or if a better copy of the same volumes is complete. No copy is removed while its source is unreachable, because it may be all that is left of the data.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +10,15 @@ use super::lease;
 use super::policy::{self, ConsistencyGroup, Settings};
 use crate::state::ClusterState;
 
-/// A copy that no task needs stays for this long. The stack may be deployed again, or its removal may have been a mistake.
+/// How long a standby copy is kept after no task needs it. The stack may be deployed again, or its removal may have been a mistake.
 const RETENTION: Nanos = 24 * 3600 * SECOND;
-/// A standby node that is away or fails gets a substitute when its copy is older than this, and older than three intervals.
+/// An unreachable or failing standby node is replaced once its copy is older than both this time and three replication intervals.
 const STUCK: Nanos = 10 * 60 * SECOND;
 
-/// The most first copies of one group that wait on nodes where they have failed.
+/// The maximum number of failed initial copies that are kept per group, each on the node where it failed.
 const MAX_ATTEMPTS: usize = 8;
 
-/// What the leader should propose now. `new_id` makes object ids, which are random.
+/// Returns the plan that the leader should propose now, if any. `new_id` generates random object ids.
 pub fn plan(
     state: &ClusterState,
     now: Timestamp,
@@ -82,7 +81,7 @@ fn keep_up(
             .iter()
             .filter(|replication| !is_stuck(state, replication, now))
     };
-    // The oldest copy has the longest history. But a standby node that has just come back must first catch up.
+    // Prefer the oldest copy, which has the longest history. But a standby node that has just come back must first catch up.
     let newest = replications
         .iter()
         .map(|replication| replication.standby.at)
@@ -123,7 +122,7 @@ fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestam
     is_old && fails || !state.nodes.contains_key(&replication.to)
 }
 
-/// The node with the fewest copies among those that could run the tasks. If none could, any allowed node still keeps the data safe.
+/// Chooses the node with the fewest standby copies among those that could run the tasks. If none could, any allowed node is used, because it still keeps the data safe.
 fn standby_node_for<'a>(
     state: &'a ClusterState,
     group: &ConsistencyGroup,

@@ -1,4 +1,4 @@
-//! Decides which volumes have copies, how often, and why a volume is left out. Volumes that move together are copied together.
+//! Decides which volumes are replicated, how often, and why a volume is excluded. Volumes that move together are replicated together.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::volume::backups::labels::{OFF, get, is_cluster};
 use crate::volume::local;
 use crate::volume::moves::{Group, Users};
 
-/// Volumes on one node that tasks link.
+/// The volumes on one node that are replicated together, because tasks mount several of them.
 pub struct ConsistencyGroup<'a> {
     pub node_id: &'a str,
-    /// Sorted.
+    /// The volume names, sorted.
     pub volumes: Vec<String>,
     pub linked: Group<'a>,
     pub settings: Result<Settings, LeftOut>,
@@ -24,18 +24,18 @@ pub struct ConsistencyGroup<'a> {
 pub struct Settings {
     pub every: Nanos,
     pub max_pause: Nanos,
-    /// The wait before an automatic fail-over.
+    /// The timeout for automatic failover, if that is enabled.
     pub failover: Option<Nanos>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftOut {
     pub reason: String,
-    /// A label switches the copies off. Other reasons may pass, or come from the removal of the service that asked for copies.
+    /// Whether a label explicitly disables replication. Other reasons may be temporary, or result from removing the service that requested replication.
     pub is_off: bool,
 }
 
-/// The consistency groups of all nodes. Empty if nobody has asked for any copy, and none is left.
+/// Returns the consistency groups of all nodes. Empty if replication is not requested anywhere and no standby copy is left.
 pub fn all(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
     let wants_replication = |spec: &ServiceSpec| labels::is_on(spec) || labels::failover(spec).is_some();
     let is_requested = state.replication_interval != 0
@@ -56,7 +56,7 @@ pub fn all(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
     nodes.flat_map(|id| on(state, id)).collect()
 }
 
-/// The consistency groups of one node.
+/// Returns the consistency groups of one node.
 pub fn on<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
     let (users, mut groups) = (Users::on(state, node_id), Vec::<ConsistencyGroup>::new());
     for volume in users.volumes().into_iter().map(str::to_string) {
@@ -85,7 +85,7 @@ impl ConsistencyGroup<'_> {
         })
     }
 
-    /// Whether the copy is on a node that the group does not allow.
+    /// Whether the standby copy is on a node that the group does not allow.
     pub fn forbids(&self, state: &ClusterState, replication: &VolumeReplication) -> bool {
         state
             .nodes
@@ -93,7 +93,7 @@ impl ConsistencyGroup<'_> {
             .is_some_and(|node| !self.allows(state, node))
     }
 
-    /// The copies that have exactly these volumes, on allowed nodes.
+    /// Returns the replications of exactly these volumes to allowed nodes.
     pub fn replications<'s>(&self, state: &'s ClusterState) -> Vec<&'s VolumeReplication> {
         let all = state
             .volume_replications
@@ -104,14 +104,14 @@ impl ConsistencyGroup<'_> {
             .collect()
     }
 
-    /// The copy with the newest recovery point.
+    /// Returns the standby copy with the newest recovery point.
     pub fn best_standby<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeReplication> {
         self.replications(state)
             .into_iter()
             .max_by_key(|replication| (replication.standby.at, replication.created_at))
     }
 
-    /// For users, if the group has no copy.
+    /// Explains to users why the group has no standby copy.
     pub fn why_no_standby(&self) -> String {
         let left_out = self.settings.as_ref().err();
         left_out
@@ -119,7 +119,7 @@ impl ConsistencyGroup<'_> {
             .to_string()
     }
 
-    /// The lease that is not lost.
+    /// Returns the group's lease, ignoring lost leases.
     pub fn lease<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeLease> {
         let mut all = state.volume_leases.values().map(|lease| &**lease);
         all.find(|lease| !lease.is_lost && lease.covers(self.node_id, &self.volumes))
@@ -195,12 +195,12 @@ fn failed_precondition(
         .or_else(unused)
 }
 
-/// Whether the copy's recovery point is more than three intervals and two minutes before `now`.
+/// Whether the standby's recovery point is older than three intervals plus two minutes at `now`.
 pub fn is_too_old(replication: &VolumeReplication, now: Timestamp) -> bool {
     now.saturating_sub(replication.standby.at) > 3 * replication.every + 120 * SECOND
 }
 
-/// Why the copy does not advance, if one of its nodes has said so.
+/// Returns the reason why replication makes no progress, if one is known.
 pub fn trouble(state: &ClusterState, replication: &VolumeReplication) -> Option<String> {
     let standby = state.name_of_node(&replication.to);
     if !state.may_run(&replication.to) {

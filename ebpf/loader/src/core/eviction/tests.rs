@@ -43,7 +43,7 @@ fn waiting(count: u32, kind: u8) -> Vec<FlowKey> {
     flows.iter().map(|flow| flow.key).collect()
 }
 
-/// The numbers of the flows that give way.
+/// Returns the numbers of the evicted flows.
 fn evicted(candidates: &[Vec<Candidate>], waiting: &[FlowKey]) -> Vec<u32> {
     let evicted = select_victims(candidates.concat(), waiting, LIMIT);
     let mut numbers: Vec<u32> = evicted

@@ -44,7 +44,7 @@ fn order(id: &str, names: &str, url: &str) -> Order {
     }
 }
 
-/// Sets of names. What follows the last dot of the first name is the stack.
+/// Each item of `wanted` is a set of names. The stack is the part after the last dot of the set's first name.
 fn wishes_for(wanted: &[&str]) -> Vec<Wish> {
     let wish = |names: &&str| Wish {
         names: from_title(names),
@@ -58,7 +58,7 @@ fn wishes_for(wanted: &[&str]) -> Vec<Wish> {
     wanted.iter().map(wish).collect()
 }
 
-/// Steps in words.
+/// Returns the planned steps as text.
 fn planned(scene: &Scene<'_>) -> Vec<String> {
     let word = |step: Step<'_>| match step {
         Step::Remove { id, .. } => format!("remove {id}"),
@@ -71,7 +71,7 @@ fn planned(scene: &Scene<'_>) -> Vec<String> {
     plan(scene).into_iter().map(word).collect()
 }
 
-/// What is planned on this day for these sets of names.
+/// Returns the steps that are planned on this day for these sets of names.
 fn on(day: i64, server: Option<&str>, wanted: &[&str], stock: &Stock) -> Vec<String> {
     let wanted = wishes_for(wanted);
     let renewal = Renewal {
@@ -125,7 +125,7 @@ fn a_certificate_is_renewed_and_then_removed() {
     assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["place o old.1"]);
     stock.orders = vec![order("o", "a.example.com", "https://ca/1")];
     assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["advance o"]);
-    // A gateway has not heard of the new one yet.
+    // One gateway has not received the new certificate yet.
     stock
         .certificates
         .push(stored("new", "a.example.com", Some(SERVER), 60 * DAY));
@@ -195,7 +195,7 @@ fn an_order_ends_with_the_wish_for_it() {
         on(0, Some(STAGING), &["a.example.com,b.example.com"], &stock)[0],
         "remove o"
     );
-    // The server has this one: it is no second order that is placed for a.
+    // The ACME server already has this order, so no second order is placed for `a`.
     stock.orders = vec![order("o", "a.example.com,b.example.com", "https://ca/1")];
     assert_eq!(
         on(0, Some(SERVER), &["a.example.com", "c.example.com"], &stock),
@@ -313,7 +313,7 @@ fn a_new_leader_goes_on_where_the_last_one_stopped() {
     assert_eq!(first_pass(&stock), ["remove o", "place part -", "begin b.x"]);
 }
 
-/// A swarm and an ACME server in one: each order takes two steps.
+/// Simulates both the swarm and the ACME server. Each order takes two steps.
 #[derive(Default)]
 struct Swarm {
     now: i64,
@@ -325,7 +325,7 @@ struct Swarm {
 }
 
 impl Swarm {
-    /// Plans and does until nothing is left to do now; how many orders were placed.
+    /// Plans and executes steps until none is due. Returns the number of orders placed.
     fn settle(&mut self, wanted: &[&str], failing: &[&str]) -> usize {
         let wanted = wishes_for(wanted);
         let mut placed = 0;
@@ -442,7 +442,7 @@ impl Swarm {
 
 const LETTERS: [&str; 6] = ["a.x", "b.x", "c.x", "a.y", "b.y", "c.y"];
 
-/// Sets without a name in common.
+/// Generates disjoint sets of names.
 fn wishes() -> impl Strategy<Value = Vec<String>> {
     let places = prop::collection::vec(0usize..4, LETTERS.len());
     places.prop_map(|places| {
@@ -455,7 +455,7 @@ fn wishes() -> impl Strategy<Value = Vec<String>> {
 }
 
 proptest! {
-    /// Whatever services come and go, and whichever names fail: no name is ordered twice at a time, and what can be had is there.
+    /// With any changes of services and any failing names, no name is in two orders at once, and every obtainable certificate is issued.
     #[test]
     fn all_that_is_wanted_comes(rounds in prop::collection::vec((wishes(), 0usize..8, 1i64..100), 1..12)) {
         let mut swarm = Swarm::default();

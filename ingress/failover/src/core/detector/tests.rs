@@ -35,7 +35,7 @@ fn a_recorded_datagram_neither_proves_nor_displaces() {
     assert!(one.receive(&answer, ms(3)));
     one.report(2, &[], ms(3));
     assert!(!one.receive(&answer, ms(4)), "doubled");
-    // From an earlier life of the peer, with a sequence that is higher than today's.
+    // This packet is from an earlier boot of the peer, with a higher sequence number than the current one.
     let recorded = Envelope {
         boot: 5,
         sequence: 999,
@@ -44,7 +44,7 @@ fn a_recorded_datagram_neither_proves_nor_displaces() {
     };
     assert!(!one.receive(&recorded, ms(5)));
     assert_eq!(one.envelope(2, ms(6)).unwrap().ack_boot, 20);
-    // One that acknowledges a datagram of long ago is no sign of life, and at last not believed.
+    // A packet that acknowledges a very old datagram is no sign of life, and is eventually rejected.
     let late = |sequence| Envelope { sequence, ..answer };
     one.receive(&late(2), ms(2100));
     assert_eq!(one.silence(2, ms(2100)), ms(0), "this one was starved itself");

@@ -37,7 +37,7 @@ fn config(index: u32) -> ProbeConfig {
     }
 }
 
-/// Starts probes with these indexes and keys; then they are told of each other.
+/// Starts probes with these indexes and keys, and then configures them as each other's peers.
 fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
     let mut cluster = Cluster {
         probes: BTreeMap::new(),
@@ -62,7 +62,7 @@ fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
 }
 
 impl Cluster {
-    /// Changes what every node is told.
+    /// Changes the configuration of every node.
     fn tell(&self, change: impl Fn(&mut Watched)) {
         for watched in self.watched.values() {
             watched.send_modify(|watched| change(Arc::make_mut(watched)));
@@ -103,7 +103,7 @@ async fn a_stopped_probe_is_marked_and_a_new_one_at_its_address_clears_the_mark(
     drop(dead);
     cluster.until(1, &[3]).await;
     cluster.until(2, &[3]).await;
-    // By now the aborted task has long given the address back.
+    // By now, the aborted task has released the address.
     let again = ProbeConfig {
         bind: address,
         ..config(3)
@@ -122,7 +122,7 @@ async fn a_node_with_another_key_is_not_heard() {
     cluster.until(1, &[3]).await;
     cluster.until(2, &[3]).await;
     cluster.until_answered(1, &[2]).await;
-    // It hears nobody at all, so it marks nobody.
+    // The node receives from no peer at all, so it marks none.
     assert!(cluster.probes[&3].alive.borrow().values().all(|alive| *alive));
 }
 
@@ -146,7 +146,7 @@ async fn keys_change_while_probes_run() {
         let keys = Keys::new(keys);
         cluster.tell(|watched| watched.keys = keys.clone());
     }
-    // Who hears only those that know the new key knows it, too.
+    // A node that receives only from peers with the new key must know that key, too.
     let dead = cluster.probes.remove(&3).unwrap();
     let address = dead.local_addr();
     drop(dead);

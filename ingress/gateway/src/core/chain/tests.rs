@@ -1,4 +1,4 @@
-//! Tests the order in which middlewares handle a request and its answer.
+//! Tests the order in which middlewares handle a request and its response.
 
 use http::{HeaderMap, StatusCode};
 

@@ -29,7 +29,7 @@ fn pass(request: &mut RequestHeader, is_trusted: bool) {
     });
 }
 
-/// A name that some program reads as one of the gateway's.
+/// Generates a header name that some server would read as one of the gateway's headers.
 fn claim() -> impl Strategy<Value = String> {
     (prop::sample::select(&CLAIMS[..]), any::<u32>(), any::<u32>()).prop_map(|(name, upper, lines)| {
         let bit = |bits: u32, at: usize| bits >> (at % 32) & 1 == 1;

@@ -9,7 +9,7 @@ pub fn normalize(service: &str) -> String {
     words.collect::<Vec<_>>().join("-")
 }
 
-/// The name by which a router, service or middleware is found: in lower case, and without Traefik's `@provider` (`auth@file`).
+/// Returns the lookup key of a router, service or middleware: its name in lower case, without Traefik's `@provider` (`auth@file`).
 pub fn plain(reference: &str) -> String {
     let name = reference.split('@').next().unwrap_or_default();
     name.trim().to_lowercase()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skep_model::duration::parse_go;
 
-/// The values of labels. The key is the part of the label after the user's name, in lower case: `basicauth.users`.
+/// Label values by key. The key is the part of the label after the user-chosen name, in lower case, such as `basicauth.users`.
 pub type Fields = BTreeMap<String, String>;
 
 /// Reads values and remembers which were read, so that no option of a middleware is ignored silently.
@@ -40,7 +40,7 @@ impl<'a> Options<'a> {
         self.text(name).filter(|text| !text.is_empty())
     }
 
-    /// The value of the label that ends before the options, such as `compress=true`.
+    /// Returns the value of the label that has no option name, such as `compress=true`.
     pub fn itself(&self) -> Option<&'a str> {
         self.fields
             .get(self.prefix.trim_end_matches('.'))
@@ -88,7 +88,7 @@ impl<'a> Options<'a> {
             .map_err(|error| self.named(name, &error))
     }
 
-    /// All options below `name`, with the rest of their names.
+    /// Returns all options nested under `name`, keyed by the rest of their names.
     pub fn below(&self, name: &str) -> Vec<(&'a str, &'a str)> {
         let prefix = format!("{}{name}.", self.prefix);
         let range = self

@@ -17,19 +17,19 @@ pub struct RouterSpec {
     pub text: String,
     /// The compiled rule, or the error in `text`.
     pub rule: Result<Rule, String>,
-    /// Of the matching routers, the router with the highest priority gets the request.
+    /// The highest priority among the matching routers wins.
     pub priority: i64,
     pub entry_points: Vec<String>,
     pub middlewares: Vec<String>,
     pub service: Link,
     pub tls: Option<TlsSpec>,
-    /// Why the router cannot do what its labels ask for.
+    /// Set if the router cannot do what its labels ask for. Holds the reason.
     pub refused: Option<String>,
-    /// Set if a mistake in the labels leaves open which requests the router was meant to get.
+    /// Set if a mistake in the labels makes it unclear which requests the router was meant to match.
     pub estimate: Option<Estimate>,
 }
 
-/// An upper bound of the requests that a router with invalid labels was meant to get.
+/// A superset of the requests that a router with invalid labels was meant to match.
 #[derive(Debug)]
 pub struct Estimate {
     pub rule: Rule,
@@ -46,7 +46,7 @@ pub enum Link {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSpec {
-    /// The names in `tls.domains`, which need a certificate. If empty, the names in the rule count.
+    /// The names in `tls.domains`, which need a certificate. If empty, the names in the rule are used.
     pub domains: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ impl RouterSpec {
     }
 }
 
-/// `service` is the name of the service of the swarm, normalized.
+/// Parses the routers of a service. `service` is the normalized name of the swarm service.
 pub fn read(
     service: &str,
     routers: &[Named],

@@ -15,7 +15,7 @@ pub struct Sorted {
     pub routers: Vec<Named>,
     pub services: Vec<Named>,
     pub middlewares: Vec<Arc<MiddlewareSpec>>,
-    /// There is a label `skep.http.*` that is not only about a middleware.
+    /// Whether there is a `skep.http.*` label other than those of middlewares.
     pub has_own: bool,
     pub problems: Vec<Problem>,
 }
@@ -32,7 +32,7 @@ pub struct Named {
     pub refused: Option<String>,
 }
 
-/// A middleware as its labels define it. Two with equal names and fields are the same.
+/// A middleware as its labels define it. Two middlewares with equal names and fields are the same.
 pub type MiddlewareSpec = Named;
 
 pub fn sort(labels: &Labels) -> Sorted {
@@ -95,8 +95,7 @@ pub fn sort(labels: &Labels) -> Sorted {
     }
 }
 
-/// Closes a router, service or middleware with an unknown label. The label could be a misspelt `middlewares`, and the route would open
-/// without its password.
+/// Disables a router, service or middleware that has an unknown label. The label could be a misspelt `middlewares`, and the route would then be served without its password check.
 fn refuse(groups: &mut [BTreeMap<String, Named>; 3], key: &str) {
     let (section, name, field) = supported::parts(key);
     let group = match section {

@@ -6,7 +6,7 @@ use super::options::Options;
 use super::sort::Named;
 use crate::core::problem::{Grade, Problem};
 
-/// A service as routers name it. A service of the swarm can have several, with different ports.
+/// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetSpec {
     pub name: String,
@@ -26,7 +26,7 @@ pub enum Scheme {
     H2c,
 }
 
-/// A cookie that leads a client to the same task again.
+/// A cookie that routes a client to the same task again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sticky {
     pub name: String,
@@ -34,7 +34,7 @@ pub struct Sticky {
     pub attributes: String,
 }
 
-/// `name` is the name of the swarm's service. `port` is the value of `skep.http.port`, the default for all targets.
+/// Parses the targets of a service. `name` is the name of the swarm service. `port` is the value of `skep.http.port`, the default for all targets.
 pub fn read(
     name: &str,
     mut services: Vec<Named>,
@@ -75,7 +75,7 @@ fn target(service: &Named, options: &Options<'_>, port: Option<&str>) -> Result<
         return Err(reason.clone());
     }
     let Some(port) = options.text("server.port").or(port) else {
-        // This is no problem by itself: each router that uses the target shows the reason in its state.
+        // This is not reported as a problem here: each router that uses the target shows the reason in its state.
         let reason = format!(
             "its service has no port: write `{}.loadbalancer.server.port=80`, or whichever it is",
             service.label
@@ -101,7 +101,7 @@ fn target(service: &Named, options: &Options<'_>, port: Option<&str>) -> Result<
     })
 }
 
-/// Traefik's `pkg/server/service/loadbalancer/sticky.go`; the order of attributes is that of Go's `http.Cookie`.
+/// Parses the sticky cookie options like Traefik's `pkg/server/service/loadbalancer/sticky.go`. The attributes are in the order of Go's `http.Cookie`.
 fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String> {
     let is_off = |name| {
         options

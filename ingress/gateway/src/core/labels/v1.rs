@@ -11,7 +11,7 @@ use crate::feed::Labels;
 /// The labels of one route, by key without `traefik.` or `traefik.NAME.`, such as `frontend.rule`.
 type Segment<'a> = BTreeMap<String, &'a str>;
 
-/// The problem that shows the modern labels. `service` is the normalized name. `None`: the service has no label of Traefik v1.
+/// Returns a problem that suggests the current labels, or `None` if the service has no Traefik v1 label. `service` is the normalized name.
 pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Problem> {
     let mut segments: BTreeMap<String, Segment<'_>> = BTreeMap::new();
     let mut first = None;
@@ -34,7 +34,7 @@ pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Pr
     if has_routers {
         return Some(Problem::new(Grade::Note, label, "is for Traefik v1, and ignored"));
     }
-    // Values at the top count for all segments that have none of their own.
+    // Top-level values are the defaults for all segments.
     let common = segments.get(service).cloned().unwrap_or_default();
     let is_single = segments.len() == 1;
     let mut lines = vec!["traefik.enable=true".to_string()];
@@ -110,7 +110,7 @@ fn modern(name: &str, segment: &Segment<'_>) -> Vec<String> {
     lines
 }
 
-/// `Host:a.com,b.com;PathPrefixStrip:/api` in today's syntax, and the prefixes that are to be stripped.
+/// Translates a rule such as `Host:a.com,b.com;PathPrefixStrip:/api` to the current syntax. Also returns the prefixes to strip.
 fn rule(text: &str) -> (String, Vec<&str>) {
     let mut stripped = Vec::new();
     let mut parts = Vec::new();

@@ -18,7 +18,7 @@ use crate::core::request::{HeaderEdit, Reply, Request, header_name, header_value
 use crate::core::settings::Settings;
 use hash::Hash;
 
-/// The longest password, in bytes. Hashing a longer password would only cost time.
+/// Max password length in bytes. Hashing a longer password would only waste time.
 const LENGTH_LIMIT: usize = 1024;
 
 #[derive(Debug)]
@@ -28,13 +28,13 @@ struct BasicAuth {
     removes_header: bool,
     /// The header in which the service gets the user's name.
     name_header: Option<HeaderName>,
-    /// Random keys for the marks by which right passwords are remembered.
+    /// Random keys for the fingerprints of verified passwords.
     keys: [RandomState; 2],
 }
 
 struct User {
     hash: Hash,
-    /// The mark of the right password, once seen. Checking a hash takes milliseconds, and browsers send the password with each request.
+    /// The fingerprint of the correct password, once it has been verified. Checking the hash takes milliseconds, and browsers send the password with each request.
     mark: OnceLock<[u64; 2]>,
 }
 
@@ -111,7 +111,7 @@ impl BasicAuth {
             return true;
         }
         let Some(user) = self.users.get(name) else {
-            // Check some hash anyway, so that the time does not reveal which names exist.
+            // Check some hash anyway, so that timing does not reveal which names exist.
             if let Some(other) = self.users.values().next() {
                 std::hint::black_box(other.hash.is_of(password));
             }
@@ -119,7 +119,7 @@ impl BasicAuth {
         };
         let is_right = user.hash.is_of(password);
         if is_right {
-            // Another request may have stored the same mark already.
+            // Another request may have stored the same fingerprint already.
             user.mark.get_or_init(|| self.mark(name, password));
         }
         is_right
@@ -133,7 +133,7 @@ impl BasicAuth {
         })
     }
 
-    /// A hash of 128 bits that nobody can predict without the keys.
+    /// Returns a 128-bit keyed hash, which cannot be predicted without the keys.
     fn mark(&self, name: &str, password: &[u8]) -> [u64; 2] {
         self.keys.each_ref().map(|key| key.hash_one((name, password)))
     }

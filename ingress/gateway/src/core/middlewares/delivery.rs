@@ -1,4 +1,4 @@
-//! Middlewares that control how the proxy sends a request and its answer, such as `compress`, `buffering` and `retry`.
+//! Middlewares that control how the proxy sends a request and its response, such as `compress`, `buffering` and `retry`.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use crate::core::settings::Settings;
 #[derive(Debug)]
 enum Delivery {
     Compress,
-    /// Largest bodies of a request and of its answer, in bytes.
+    /// Max body sizes of a request and of its response, in bytes.
     Limit {
         request: Option<u64>,
         answer: Option<u64>,
     },
     /// The number of retries.
     Retry(u32),
-    /// For settings that need nothing to be done.
+    /// A setting that needs no action.
     Plain,
 }
 
@@ -32,7 +32,7 @@ pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewar
     }))
 }
 
-/// `contenttype` and `circuitbreaker`, which Traefik acts on and this gateway need not.
+/// Builds a no-op for `contenttype` and `circuitbreaker`. Traefik acts on them, but this gateway does not need to.
 pub fn nothing(_: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(Delivery::Plain))
 }
@@ -50,7 +50,7 @@ pub fn buffering(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewa
 }
 
 pub fn retry(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    // In Traefik, the first attempt counts.
+    // Traefik's `attempts` includes the first attempt.
     let attempts = options
         .number::<u32>("attempts")?
         .filter(|attempts| *attempts > 0);

@@ -12,24 +12,24 @@ use super::pass::Middleware;
 use super::shelf::{Kind, Owner, Shelf};
 use crate::core::labels::plain;
 
-/// The most middlewares of one router, and the most chains inside each other.
+/// Max middlewares per router, and max nesting depth of chains.
 const LIMIT: usize = 100;
 
-/// Positions of middlewares on the shelf, none of them a chain; or what is wrong, for users.
+/// The registry positions of middlewares, with all chains expanded, or an error message for users.
 type Found = Result<Vec<usize>, String>;
 
 /// Finds middlewares and caches the results, because thousands of routers may name the same middleware.
 #[derive(Debug)]
 pub struct Finder<'a> {
     shelf: &'a Shelf,
-    /// The positions of all definitions, by name in lower case and by where they are.
+    /// The positions of all definitions, by lower-case name and search scope.
     defined: HashMap<(String, Among<'a>), Vec<usize>>,
     found: HashMap<(String, Among<'a>), Found>,
-    /// The chains that are being looked into.
+    /// The chains that are being expanded, to detect cycles.
     open: Vec<usize>,
 }
 
-/// Where a name is looked for.
+/// A scope in which a name is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Among<'a> {
     Service(&'a str),
@@ -68,10 +68,10 @@ impl<'a> Finder<'a> {
         }
     }
 
-    /// The middlewares in the label `middlewares` of a router, in order. `owners` are the services that define the router.
+    /// Resolves the names in a router's `middlewares` label, in order. `owners` are the services that define the router.
     ///
     /// # Errors
-    /// Which middleware is missing, wrong or ambiguous, for users. Then the router must not let anybody pass.
+    /// Returns a message for users if a middleware is missing, invalid or ambiguous. The router must then reject all requests.
     pub fn take(
         &mut self,
         names: &[String],
@@ -141,7 +141,7 @@ impl<'a> Finder<'a> {
         found
     }
 
-    /// The middlewares that all definitions of one name agree on. `positions` is not empty.
+    /// Expands all definitions of one name, and fails unless they are equivalent. `positions` is not empty.
     fn agreed(&mut self, reference: &str, positions: &[usize]) -> Found {
         let shelf = self.shelf;
         let found = self.expand(reference, positions[0])?;

@@ -14,7 +14,7 @@ use crate::core::request::{Answer, HeaderEdit, Question, Reply, edited, header_n
 use crate::core::settings::Settings;
 use crate::feed::Host;
 
-/// Headers that concern only one connection or one body. They are neither sent to the authentication service nor copied from its answer.
+/// Headers that apply to only one connection or one body. They are neither sent to the authentication service nor copied from its response.
 const HOP: [HeaderName; 9] = [
     CONNECTION,
     header::CONTENT_LENGTH,
@@ -32,16 +32,16 @@ struct ForwardAuth {
     address: Uri,
     /// See [`Question::host`].
     host: Option<Arc<Host>>,
-    /// The request's headers that the authentication service gets. If empty, it gets all.
+    /// The request headers that are sent to the authentication service. If empty, all are sent.
     request_headers: Vec<HeaderName>,
-    /// The headers that are copied from the authentication service's answer to the request.
+    /// The headers that are copied from the authentication service's response to the request.
     response_headers: Vec<HeaderName>,
     response_pattern: Option<Regex>,
-    /// The cookies that are copied from the authentication service's answer to the client's answer.
+    /// The cookies that are copied from the authentication service's response to the client's response.
     cookies: Vec<String>,
     keeps_location: bool,
     keeps_method: bool,
-    /// Where clients are redirected if the authentication service answers 401.
+    /// Where clients are redirected if the authentication service responds with 401.
     sign_in: Option<HeaderValue>,
 }
 
@@ -70,7 +70,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         host: None,
         request_headers: names("authrequestheaders")?,
         response_headers: names("authresponseheaders")?,
-        // In Traefik, names of headers are written like `X-Auth-User` when they are compared; here, like `x-auth-user`.
+        // Match case-insensitively: Traefik compares header names as `X-Auth-User`, but here they are `x-auth-user`.
         response_pattern: response_pattern
             .map(|text| pattern::compile(text, true))
             .transpose()?,
@@ -188,7 +188,7 @@ impl ForwardAuth {
             ("x-forwarded-uri", pass.path_and_query().to_string()),
         ];
         for (name, value) in facts {
-            // Only a path may have characters that no header may have, and those are encoded by now.
+            // Only the path could contain characters that are invalid in a header, and those are already encoded.
             if let Ok(value) = HeaderValue::from_str(&value) {
                 headers.insert(HeaderName::from_static(name), value);
             }
@@ -220,7 +220,7 @@ impl ForwardAuth {
         }
     }
 
-    /// The router's service gets what the authentication service says of the client, and nothing that the client says itself.
+    /// Copies the identity headers from the authentication service's response to the request, and removes any that the client sent itself.
     fn admit(&self, pass: &mut Pass<'_>, answer: &HeaderMap) {
         let is_listed = |name: &str| {
             let fits = self
@@ -246,7 +246,7 @@ impl ForwardAuth {
         }
     }
 
-    /// The client gets the service's answer, which often leads to a page for signing in.
+    /// Passes the authentication service's response to the client. It is often a redirect to a sign-in page.
     fn refusal(&self, answer: Answer) -> Reply {
         let headers = answer
             .headers
@@ -268,7 +268,7 @@ impl ForwardAuth {
         }
     }
 
-    /// `location` as seen from the authentication service (RFC 3986, 5.2, without dot segments).
+    /// Resolves `location` against the authentication service's address (RFC 3986, 5.2, without dot segments).
     fn absolute(&self, location: &str) -> String {
         let scheme = self.address.scheme_str().unwrap_or("http");
         let authority = self

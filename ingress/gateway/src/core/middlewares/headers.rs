@@ -1,5 +1,4 @@
-//! The `headers` middleware, which adds and removes headers of requests and answers. It also handles security headers such as
-//! `Strict-Transport-Security`, and CORS (`headers/cors.rs`). It follows Traefik's `pkg/middlewares/headers`.
+//! The `headers` middleware, which adds and removes headers of requests and responses. It also handles security headers such as `Strict-Transport-Security`, and CORS (`headers/cors.rs`). It follows Traefik's `pkg/middlewares/headers`.
 
 mod cors;
 
@@ -18,16 +17,16 @@ use cors::Cors;
 struct Headers {
     request: Vec<HeaderEdit>,
     response: Vec<HeaderEdit>,
-    /// `Strict-Transport-Security`, for answers over HTTPS.
+    /// The value of `Strict-Transport-Security` for responses over HTTPS.
     hsts: Option<HeaderValue>,
-    /// Sends `hsts` over HTTP too, where browsers ignore it.
+    /// Whether to send `hsts` over HTTP too, where browsers ignore it.
     forces_hsts: bool,
     /// The allowed hosts. If empty, all hosts are allowed.
     hosts: Vec<String>,
     cors: Option<Cors>,
 }
 
-/// Options that are a header's value.
+/// Options whose value becomes the value of a header.
 const VALUES: [(&str, HeaderName); 6] = [
     ("contentsecuritypolicy", header::CONTENT_SECURITY_POLICY),
     (
@@ -40,7 +39,7 @@ const VALUES: [(&str, HeaderName); 6] = [
     ("customframeoptionsvalue", header::X_FRAME_OPTIONS),
 ];
 
-/// Options that switch a header on, unless another option has a value for it.
+/// Boolean options that set a header, as (option, overriding option, header, default value).
 const SWITCHES: [(&str, &str, HeaderName, &str); 3] = [
     (
         "framedeny",

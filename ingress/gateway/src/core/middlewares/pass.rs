@@ -1,4 +1,4 @@
-//! The [`Middleware`] trait, and the parts of a request and an answer that a middleware can read and change.
+//! The [`Middleware`] trait, and the parts of a request and a response that a middleware can read and change.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -21,15 +21,15 @@ pub type Moment = Duration;
 pub trait Middleware: Debug + Send + Sync {
     fn request(&self, pass: &mut Pass<'_>) -> Flow;
 
-    /// Changes the answer. Called only if this middleware let the request pass.
+    /// Changes the response. Called only if this middleware let the request pass.
     fn response(&self, _passed: &mut Passed<'_>) {}
 
-    /// Whether the middleware lets only some clients pass. Its router then takes every spelling of its path; see [`path`].
+    /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its path; see [`path`].
     fn guards(&self) -> bool {
         false
     }
 
-    /// Whether the middleware answers with a redirect, so that its route needs no service.
+    /// Whether the middleware responds with a redirect, so that its route needs no service.
     fn redirects(&self) -> bool {
         false
     }
@@ -39,38 +39,38 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// Looks up the other services that the middleware's labels name. `None`: the labels name no service. The error is for users.
+    /// Resolves the other services that the middleware's labels name. Returns `None` if they name none. The error is a message for users.
     fn bind(&self, _scope: &Scope<'_>) -> Option<Result<Bound, String>> {
         None
     }
 }
 
-/// What names mean for the service that defines a middleware.
+/// Resolves names from the viewpoint of the service that defines a middleware.
 pub struct Scope<'a> {
     pub hosts: &'a Hosts,
-    /// Finds the key for [`crate::core::table::Table::target`] by a name as in `traefik.http.services.NAME`.
+    /// Maps a name, as in `traefik.http.services.NAME`, to the key for [`crate::core::table::Table::target`].
     pub target: &'a dyn Fn(&str) -> Result<String, String>,
 }
 
-/// A middleware that knows what the names in its labels mean.
+/// A middleware whose references to other services have been resolved.
 #[derive(Debug)]
 pub struct Bound {
     pub middleware: Arc<dyn Middleware>,
-    /// What the names stand for. Two middlewares with equal labels do the same only if this is equal, too.
+    /// Identifies what the names resolved to. Two middlewares with equal labels are equivalent only if this is equal too.
     pub meaning: String,
     pub warning: Option<String>,
 }
 
-/// What a middleware makes of a request.
+/// A middleware's decision about a request.
 #[derive(Debug)]
 pub enum Flow {
     Next,
     Reply(Reply),
-    /// The middleware needs an answer to this question, and is then called again.
+    /// The middleware needs the response to this subrequest, and is then called again.
     Ask(Question),
 }
 
-/// A request at one middleware.
+/// A request, as one middleware sees it.
 #[derive(Debug)]
 pub struct Pass<'a> {
     pub request: &'a Request<'a>,
@@ -79,11 +79,11 @@ pub struct Pass<'a> {
     /// The changes by earlier middlewares.
     pub changes: &'a mut Changes,
     pub notes: &'a mut Notes,
-    /// The answer to this middleware's question. `Some(None)`: nobody answered.
+    /// The response to this middleware's subrequest. `Some(None)` means that the subrequest got no response.
     pub answer: Option<Option<Answer>>,
 }
 
-/// An answer on its way back.
+/// A response, as one middleware sees it.
 #[derive(Debug)]
 pub struct Passed<'a> {
     pub status: StatusCode,
@@ -92,14 +92,14 @@ pub struct Passed<'a> {
     pub changes: ResponseChanges,
 }
 
-/// What middlewares must know of the request when its answer comes.
+/// Per-request state that middlewares need later, when the response arrives.
 #[derive(Debug, Default)]
 pub struct Notes {
     pub is_tls: bool,
     pub origin: Option<HeaderValue>,
     /// The request's URL if an error page needs it; otherwise empty.
     pub url: String,
-    /// `Set-Cookie` of authentication services.
+    /// The `Set-Cookie` values from authentication services.
     pub cookies: Vec<HeaderValue>,
     /// Values that are dropped when the request ends, such as its slot in `inflightreq`.
     pub held: Vec<Box<dyn Debug + Send + Sync>>,
@@ -160,7 +160,7 @@ impl Pass<'_> {
             .copied()
     }
 
-    /// The request's headers with all changes so far.
+    /// Returns the request's headers with all changes so far.
     pub fn headers(&self) -> HeaderMap {
         let mut headers = self.request.headers.clone();
         request::apply(&self.changes.headers, &mut headers);

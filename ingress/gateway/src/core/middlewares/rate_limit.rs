@@ -19,12 +19,12 @@ use crate::core::settings::Settings;
 /// The buckets are split into this many maps, so that requests of different sources seldom wait for each other.
 const SHARDS: usize = 16;
 
-/// Sources that are remembered, in all shards.
+/// Max number of sources that are tracked, across all shards.
 const SOURCES_LIMIT: usize = 65_536;
 
 #[derive(Debug)]
 struct RateLimit {
-    /// Requests a second.
+    /// The allowed requests per second.
     rate: f64,
     burst: f64,
     /// How many seconds too early a request may be.
@@ -76,7 +76,7 @@ impl Middleware for RateLimit {
 
 impl RateLimit {
     /// # Errors
-    /// After how many seconds the next request may come.
+    /// If the request exceeds the limit, returns the seconds until the next request is allowed.
     fn take(&self, key: u64, now: Moment) -> Result<(), f64> {
         let shard = &self.shards[key as usize % SHARDS];
         let mut buckets = shard.lock();
@@ -94,7 +94,7 @@ impl RateLimit {
             buckets.retain(|_, bucket| self.level(bucket, now) < self.burst);
             // An attacker may be using very many addresses. Free enough room now, so that not every request has to scan the map.
             if buckets.len() > SOURCES_LIMIT / SHARDS / 2 {
-                // The fuller half goes: those sources have waited longest, or asked least. The others stay limited.
+                // Evict the fuller half of the buckets, whose sources have been idle longest or sent least. The others stay limited.
                 let mut levels: Vec<f64> = buckets.values().map(|bucket| self.level(bucket, now)).collect();
                 let middle = *levels.select_nth_unstable_by(buckets.len() / 2, f64::total_cmp).1;
                 buckets.retain(|_, bucket| self.level(bucket, now) < middle);

@@ -17,7 +17,7 @@ struct RedirectScheme {
     scheme: String,
     /// The port with its colon. Empty for the scheme's default port.
     port: String,
-    /// The label names a port, so a request to another port is redirected too.
+    /// Whether the label names a port. If so, a request to another port is redirected too.
     has_port: bool,
     is_permanent: bool,
 }
@@ -104,7 +104,7 @@ impl Middleware for RedirectRegex {
     }
 }
 
-/// The statuses for other methods than GET make clients repeat the request with its method and body.
+/// Builds a redirect. Methods other than GET get 307 or 308, so that clients repeat the request with the same method and body.
 fn redirect(pass: &Pass<'_>, url: &str, is_permanent: bool) -> Flow {
     let status = match (pass.request.method == Method::GET, is_permanent) {
         (true, true) => StatusCode::MOVED_PERMANENTLY,

@@ -17,12 +17,12 @@ pub struct Shelf {
     positions: HashMap<(String, String), usize>,
 }
 
-/// The service that has a label.
+/// The service on which a label is set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Owner<'a> {
     /// The service's name. Empty for the gateway.
     pub service: &'a str,
-    /// Empty: the service is in no stack.
+    /// The service's stack. Empty if it is in none.
     pub stack: &'a str,
     /// See [`crate::feed::Exposed::bound_middlewares`].
     pub bound_middlewares: &'a [String],
@@ -43,9 +43,9 @@ pub struct Item {
     stack: String,
     bound_middlewares: Vec<String>,
     pub spec: Arc<MiddlewareSpec>,
-    /// The middleware as built from its labels alone. The next shelf reuses this value.
+    /// The middleware as built from its labels alone. The next registry reuses this value.
     built: Result<Kind, String>,
-    /// The middleware with the names in its labels looked up, or why no router can use it.
+    /// The middleware with the names in its labels resolved, or the reason why no router can use it.
     pub kind: Result<Kind, String>,
     /// See [`super::pass::Bound::meaning`].
     pub meaning: String,
@@ -54,13 +54,12 @@ pub struct Item {
 #[derive(Clone, Debug)]
 pub enum Kind {
     One(Arc<dyn Middleware>),
-    /// `chain.middlewares`
+    /// A chain: the names in `chain.middlewares`.
     List(Vec<String>),
 }
 
 impl Shelf {
-    /// Unchanged middlewares are taken from `former`, with all that they count and remember. `target` finds the key of a target by
-    /// its name and by the service that names it.
+    /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
@@ -102,7 +101,7 @@ impl Shelf {
         (shelf, problems)
     }
 
-    /// Where a service's own middleware is in `items`. `name` is in lower case.
+    /// Returns the position in `items` of a middleware that `service` defines. `name` must be in lower case.
     pub fn position(&self, service: &str, name: &str) -> Option<usize> {
         self.positions
             .get(&(service.to_string(), name.to_string()))
@@ -116,7 +115,7 @@ impl Item {
             service: &self.service,
             stack: &self.stack,
             bound_middlewares: &self.bound_middlewares,
-            // An item has already resolved its load balancer.
+            // An entry has already resolved its load balancer.
             bound_load_balancers: &[],
         }
     }

@@ -22,27 +22,27 @@ pub enum Source {
     Host,
 }
 
-/// Which address is the client's.
+/// How to determine the client's address.
 #[derive(Debug, Default)]
 pub struct Strategy {
     place: Place,
-    /// Addresses with the same first bits count as one.
+    /// IPv6 addresses that share a prefix of this length count as one client.
     ipv6_bits: Option<u8>,
 }
 
 #[derive(Debug, Default)]
 enum Place {
-    /// The other end of the connection.
+    /// The remote address of the connection.
     #[default]
     Peer,
-    /// In `X-Forwarded-For`, counted from the end, beginning with 1.
+    /// The n-th address from the end of `X-Forwarded-For`, starting at 1.
     Depth(usize),
     /// The last address in `X-Forwarded-For` that is in none of these networks.
     Outside(Vec<IpNet>),
 }
 
 impl Source {
-    /// Reads `sourcecriterion.*`. `None`: the middleware has no such option.
+    /// Parses `sourcecriterion.*`. Returns `None` if the middleware has no such option.
     pub fn read(options: &Options<'_>) -> Result<Option<Source>, String> {
         let header = options.filled("sourcecriterion.requestheadername");
         let by_host = options.flag("sourcecriterion.requesthost")?;
@@ -93,7 +93,7 @@ impl Strategy {
         Ok(Strategy { place, ipv6_bits })
     }
 
-    /// The client's address. `None`: the strategy needs `X-Forwarded-For`, but the address is missing there or the peer is not trusted.
+    /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is missing there or the peer is not trusted.
     pub fn address(&self, pass: &Pass<'_>) -> Option<IpAddr> {
         const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
         let peer = pass.request.client;
@@ -117,7 +117,7 @@ impl Strategy {
                     Place::Outside(networks) => {
                         let is_inside =
                             |address: &IpAddr| networks.iter().any(|network| network.contains(address));
-                        // Something that is no address ends the search.
+                        // An entry that is not an address ends the search.
                         addresses
                             .find(|address| address.as_ref().is_none_or(|address| !is_inside(address)))??
                     }

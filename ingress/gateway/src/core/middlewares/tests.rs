@@ -237,7 +237,7 @@ fn addresses_are_redirected_by_pattern() {
     }
 }
 
-/// The list of labels and the code agree: each label that is said to work is read by its middleware.
+/// The list of labels and the code agree: each label that is listed as supported is read by its middleware.
 #[test]
 fn every_supported_option_has_an_effect() {
     // Without these, a middleware of the kind is invalid.

@@ -98,7 +98,7 @@ impl<'a> Translator<'a> {
         class
     }
 
-    /// `[:alpha:]`
+    /// Copies a POSIX class such as `[:alpha:]`.
     fn posix_class(&mut self) -> Option<String> {
         let name = self.rest.strip_prefix("[:")?;
         let rest = name

@@ -13,10 +13,10 @@ use crate::core::path::{self, Reading};
 use crate::core::pattern;
 use crate::core::request::{Request, header_name};
 
-/// The longest name in DNS, in bytes (RFC 1035, 2.3.4). A client could send 64 KiB, and every `HostRegexp` would read all of it.
+/// Max length of a DNS name, in bytes (RFC 1035, 2.3.4). Without this limit, a client could send 64 KiB, and every `HostRegexp` would scan all of it.
 const LONGEST_HOST: usize = 253;
 
-/// A request, and what is worked out of it once for all rules.
+/// A request with its normalized host and path, which are computed once for all rules.
 #[derive(Debug)]
 pub struct Subject<'a> {
     pub request: &'a Request<'a>,
@@ -26,7 +26,7 @@ pub struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// `None`: no rule takes the request, because its host is too long or because of its path (see [`crate::core::path::clean`]).
+    /// Returns `None` if no rule may match the request, because its host is too long or its path is refused (see [`crate::core::path::clean`]).
     pub fn new(request: &'a Request<'a>) -> Option<Subject<'a>> {
         let host = request.host.trim_start_matches('[').trim_end_matches(']');
         let host = host.strip_suffix('.').unwrap_or(host);
@@ -45,7 +45,7 @@ impl<'a> Subject<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostKey {
     Exact(String),
-    /// All names with exactly one label more.
+    /// Matches all names that have exactly one more label (`*.name`).
     Under(String),
 }
 
@@ -53,7 +53,7 @@ pub enum HostKey {
 pub enum Matcher {
     AnyHost,
     Host(String),
-    /// `*.example.com`, without `*.`.
+    /// A wildcard such as `*.example.com`, stored without `*.`.
     HostUnder(String),
     HostRegexp(Regex),
     Path(Place),
@@ -78,7 +78,7 @@ pub struct Place {
 
 impl Matcher {
     /// # Errors
-    /// What is wrong with the matcher's values, for users.
+    /// Returns a message for users if the matcher's values are invalid.
     pub fn new(call: &Call) -> Result<Matcher, String> {
         let values: Vec<&str> = call.values.iter().map(String::as_str).collect();
         if values.contains(&"") {
@@ -202,7 +202,7 @@ fn host(text: &str) -> Result<Matcher, String> {
     }
 }
 
-/// An address or a network, such as `10.0.0.0/8`.
+/// Parses an address or a network, such as `10.0.0.0/8`.
 ///
 /// # Errors
 /// The text has neither form.

@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Display, Formatter, Write};
 
-/// How deep parentheses and `!` may be nested, so that no label exhausts the stack.
+/// Max nesting depth of parentheses and `!`, so that no label exhausts the stack.
 const DEPTH_LIMIT: usize = 50;
 
 /// All matchers. The last three belong to Traefik v2; see [`super::translate`].
@@ -24,7 +24,7 @@ const MATCHERS: &[&str] = &[
     "HeadersRegexp",
 ];
 
-/// `And` and `Or` have at least two parts.
+/// A parsed rule. `And` and `Or` have at least two parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expression {
     Call(Call),
@@ -40,7 +40,7 @@ pub struct Call {
 }
 
 /// # Errors
-/// What is wrong and where, for users.
+/// Returns a message for users that says what is wrong and where.
 pub fn parse(text: &str) -> Result<Expression, String> {
     let mut parser = Parser {
         text,
@@ -118,7 +118,7 @@ impl<'a> Parser<'a> {
         if name.is_empty() {
             return Err(self.error("a matcher such as Host(`example.com`) is missing"));
         }
-        // Traefik takes `Host`, `host` and `HOST`.
+        // Traefik accepts `Host`, `host` and `HOST`.
         let Some(name) = MATCHERS
             .iter()
             .copied()
@@ -164,7 +164,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A string in double quotes.
+    /// Reads a string in double quotes.
     fn escaped(&mut self) -> Result<String, String> {
         let mut value = String::new();
         let start = self.at;

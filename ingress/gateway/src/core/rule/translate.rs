@@ -3,13 +3,13 @@
 
 use super::syntax::{Call, Expression};
 
-/// From the label `ruleSyntax`.
+/// The rule syntax that the label `ruleSyntax` selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Syntax {
-    /// Also accepts the forms of v2 that have no meaning in v3.
+    /// The v3 syntax. Also accepts the v2 forms that have no meaning in v3.
     #[default]
     V3,
-    /// The value of `HostRegexp` is a name in which only `{name:regexp}` is a regular expression.
+    /// The v2 syntax, in which the value of `HostRegexp` is a name where only `{name:regexp}` is a regular expression.
     V2,
 }
 
@@ -70,7 +70,7 @@ fn translate(written: &Call, syntax: Syntax) -> Expression {
 
 fn host(value: &str, plain: &'static str) -> Expression {
     match pattern(value, LABEL) {
-        // The name is in lower case when it is compared.
+        // Host names are lowercased before matching, so a pattern with upper case must ignore case.
         Some(pattern) if pattern.contains(|character: char| character.is_ascii_uppercase()) => {
             call("HostRegexp", &[&format!("(?i)^{pattern}$")])
         }

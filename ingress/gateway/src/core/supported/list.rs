@@ -2,15 +2,15 @@
 
 use Support::{No, Partly, V1, Yes};
 
-/// One kind of label. Names that users choose are `*`.
+/// One kind of label. In its key, `*` stands for a name that the user chooses.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Label {
     /// The key in lower case, without the prefix `traefik.`.
     pub key: &'static str,
     pub support: Support,
-    /// A value that is valid.
+    /// An example of a valid value.
     pub example: &'static str,
-    /// For users; may be empty.
+    /// A remark for users. May be empty.
     pub remark: &'static str,
 }
 
@@ -34,7 +34,7 @@ const fn label(key: &'static str, support: Support, example: &'static str, remar
     }
 }
 
-/// In the order of `docs/gateway.md`.
+/// All known labels, in the order of `docs/gateway.md`.
 #[rustfmt::skip]
 pub const LABELS: &[Label] = &[
     label("enable", Yes, "true", "`false` closes the service, unless it has labels `skep.http...`. `true` is needed if no label names a router, or if the gateway is strict"),

@@ -11,11 +11,11 @@ use crate::core::settings::Ports;
 
 #[derive(Debug, Default)]
 pub struct Index {
-    /// In the order in which they take requests.
+    /// All routes, in matching order.
     pub routes: Vec<Route>,
     http: Hosts,
     https: Hosts,
-    /// Whether a route that guards its service is on HTTPS only.
+    /// Whether any route with access control is on HTTPS only.
     pub guards_https: bool,
 }
 
@@ -28,9 +28,9 @@ pub struct Route {
     pub origins: Vec<Origin>,
     pub on_http: bool,
     pub on_https: bool,
-    /// The router lets only some clients pass, or none.
+    /// Whether the router restricts access or is closed.
     pub is_guarded: bool,
-    /// The route's position among all routes. Of the matching routes, the lowest gets the request.
+    /// The route's position among all routes. The lowest position among the matching routes wins.
     pub order: u32,
 }
 
@@ -40,11 +40,11 @@ pub struct Origin {
     pub service: String,
 }
 
-/// Numbers of routes, ascending.
+/// Maps hosts to the positions of their routes, in ascending order.
 #[derive(Debug, Default)]
 struct Hosts {
     exact: HashMap<String, Vec<u32>>,
-    /// By what follows the first dot.
+    /// The wildcard routes, by the part of the host after the first dot.
     under: HashMap<String, Vec<u32>>,
     /// The routes that may match any host.
     rest: Vec<u32>,
@@ -69,8 +69,7 @@ impl Route {
 }
 
 impl Index {
-    /// Sorts the routes by priority. Among equals, guarded routes come first, so that no equal rule opens what they guard. Then come
-    /// exact hosts, wildcards and the rest. Names break the last ties, so that all nodes have the same order.
+    /// Sorts the routes by priority. At equal priority, routes with access control come first, so that an equal rule cannot bypass them. Then come exact hosts, wildcards and the rest. Names break the last ties, so that all nodes have the same order.
     pub fn new(mut routes: Vec<Route>) -> Index {
         routes.sort_by_cached_key(|route| {
             let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());
@@ -121,7 +120,7 @@ impl Index {
         let under = hosts.under.get(parent).map_or(&[][..], Vec::as_slice);
         let mut lists = [exact, under, &hosts.rest];
         loop {
-            // The lowest number that is left in any list.
+            // Merge the sorted lists: take the lowest remaining position.
             let next = lists
                 .iter_mut()
                 .filter(|list| !list.is_empty())

@@ -1,7 +1,6 @@
-//! Keeps the requests of an invalid router with access control away from the other routers of its stack.
+//! Prevents the requests of an invalid router with access control from falling through to the other routers of its stack.
 //!
-//! Such a router answers 503 to every request that it may have been meant to get. It never takes a request from another stack,
-//! because one typo could then close every site of the swarm.
+//! Such a router responds with 503 to every request that it may have been meant to match. It never takes a request from another stack, because one typo could then close every site of the swarm.
 
 use std::collections::HashMap;
 

@@ -19,7 +19,7 @@ use crate::core::settings::{Ports, Trusted};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     Serves,
-    /// The router answers 503, for this reason.
+    /// The router responds with 503, for this reason.
     Closed(String),
     /// The router takes no requests, for this reason.
     NotServed(String),
@@ -91,7 +91,7 @@ impl<'a> Linker<'a> {
     }
 
     /// # Errors
-    /// Why the router must stay closed.
+    /// Returns the reason why the router must stay closed.
     fn middlewares(
         &mut self,
         spec: &RouterSpec,
@@ -117,7 +117,7 @@ impl<'a> Linker<'a> {
     }
 }
 
-/// A target without tasks. Requests that are not redirected get 503.
+/// Returns a target without tasks. Requests that are not redirected get 503.
 fn nowhere(service: &str) -> Target {
     Target {
         name: String::new(),

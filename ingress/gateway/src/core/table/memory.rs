@@ -12,14 +12,14 @@ use crate::core::problem::{Grade, Problem};
 use crate::core::settings::{Ports, Settings};
 use crate::feed::{Exposed, Feed};
 
-/// What a table keeps for its successor and for reports.
+/// The parsed labels and settings that a table keeps for the next table and for reports.
 #[derive(Debug, Default)]
 pub struct Memory {
     pub settings: Settings,
     pub listed: Vec<Listed>,
     /// Problems with settings, and with labels that conflict with other services' labels.
     pub problems: Vec<Problem>,
-    /// By the service's name.
+    /// The parsed labels, by service name.
     read: HashMap<String, Read>,
     keys: [RandomState; 2],
     pub shelf: Shelf,
@@ -32,16 +32,16 @@ struct Read {
     asked: Arc<Asked>,
 }
 
-/// A router and what became of it.
+/// A router and its state.
 #[derive(Debug)]
 pub struct Listed {
     /// The name of the swarm's service.
     pub service: String,
-    /// Empty: the service is in no stack.
+    /// The service's stack. Empty if it is in none.
     pub stack: String,
-    /// The service has neither `traefik.enable` nor `skep.http.*`.
+    /// Whether the service has neither `traefik.enable` nor `skep.http.*`.
     pub is_implied: bool,
-    /// Another service has a different router with the same name.
+    /// Whether another service has a different router with the same name.
     pub has_conflict: bool,
     pub spec: Arc<RouterSpec>,
     pub ports: Ports,
@@ -59,7 +59,7 @@ impl Memory {
         }
     }
 
-    /// Labels are read again only if they changed: the feed comes with each change of any task.
+    /// Parses a service's labels. Reuses the result from `former` if they are unchanged, because a new feed arrives with every change of any task.
     pub fn read(&mut self, service: &Exposed, former: Option<&Memory>) -> Arc<Asked> {
         let mark = self
             .keys
@@ -80,7 +80,7 @@ impl Memory {
         asked
     }
 
-    /// Why the whole service is not served.
+    /// Returns the reason why the entire service is not served, if any. The reason is empty if the service asks for no route.
     pub fn refusal(&self, one: &Served<'_>) -> Option<String> {
         let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
         match one.asked.exposure {
@@ -177,7 +177,7 @@ impl Memory {
         ports
     }
 
-    /// The labels of each service, as they were read.
+    /// Returns the parsed labels of each service.
     pub fn asked(&self) -> impl Iterator<Item = &Asked> {
         self.read.values().map(|read| &*read.asked)
     }

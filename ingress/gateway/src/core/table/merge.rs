@@ -12,7 +12,7 @@ use crate::core::labels::{Asked, RouterSpec, TargetSpec, plain};
 use crate::core::middlewares::shelf::{Definition, Owner};
 use crate::feed::{Backend, Exposed};
 
-/// A service that is served, and what it asks for.
+/// A routed service, with the configuration parsed from its labels.
 #[derive(Clone, Copy, Debug)]
 pub struct Served<'a> {
     pub service: &'a Exposed,
@@ -36,21 +36,21 @@ impl<'a> Served<'a> {
     }
 }
 
-/// A target, or why requests cannot go there.
+/// A merged target, with the reason if it cannot receive requests.
 #[derive(Clone, Debug)]
 pub struct Merged {
     pub target: Arc<Target>,
     pub obstacle: Option<String>,
 }
 
-/// All targets, by name in lower case and by stack.
+/// All targets, indexed by lowercase name and then by stack.
 #[derive(Debug)]
 pub struct Targets<'a>(BTreeMap<String, BTreeMap<&'a str, Group<'a>>>);
 
 /// The definitions of one name in one stack.
 #[derive(Debug)]
 struct Group<'a> {
-    /// For [`super::Table::target`]: the name, with the stack if other stacks have the name, too.
+    /// The lookup key for [`super::Table::target`]. It is the target's name, qualified with the stack if other stacks use the same name.
     key: String,
     definitions: Definitions<'a>,
     merged: Merged,
@@ -59,7 +59,7 @@ struct Group<'a> {
 type Definitions<'a> = Vec<(Served<'a>, &'a TargetSpec)>;
 
 impl<'a> Targets<'a> {
-    /// `former` finds the last table's target by its key. A target that is unchanged is taken over.
+    /// `former` looks up a target of the previous table by key. Unchanged targets are reused.
     pub fn new(served: &[Served<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
         for one in served {
@@ -71,7 +71,7 @@ impl<'a> Targets<'a> {
         let names = names.into_iter().map(|(name, stacks)| {
             let is_shared = stacks.len() > 1;
             let groups = stacks.into_iter().map(|(stack, definitions)| {
-                // No name in a label has a dot.
+                // Names in labels never contain a dot, so the key is unambiguous.
                 let key = if is_shared {
                     format!("{name}.{stack}")
                 } else {
@@ -96,7 +96,7 @@ impl<'a> Targets<'a> {
         Targets(names.collect())
     }
 
-    /// The target that a name means in a stack: the stack's own target, or else the only target with that name.
+    /// Resolves a name to the target in the owner's stack, or else to the only target with that name.
     fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
         let stacks = self.0.get(&plain(name)).ok_or_else(missing)?;
@@ -121,7 +121,7 @@ impl<'a> Targets<'a> {
         self.find(name, owner).map(|group| group.key.clone())
     }
 
-    /// The tasks for a router that `owners` define.
+    /// Returns the merged target for a router that `owners` define.
     ///
     /// # Errors
     /// The name is unknown or ambiguous.
@@ -229,9 +229,9 @@ pub struct Defined<'a> {
     pub conflict: Option<String>,
 }
 
-/// Each router once, unless services define it differently.
+/// Collects the routers of all services. Equal definitions are merged; conflicting ones are returned separately, each with an error.
 pub fn routers<'a>(served: &[Served<'a>]) -> Vec<Defined<'a>> {
-    // By name and by rule.
+    // Routers are grouped by name, then by rule.
     let mut names: BTreeMap<String, BTreeMap<&str, Vec<Defined<'a>>>> = BTreeMap::new();
     for one in served {
         for spec in &one.asked.routers {

@@ -1,4 +1,4 @@
-//! Defines [`Router`], which takes requests, and [`Target`], which lists the tasks that answer a router's requests.
+//! Defines [`Router`], which handles matching requests, and [`Target`], which lists the tasks that serve them.
 
 use std::sync::Arc;
 
@@ -9,20 +9,19 @@ use crate::feed::Backend;
 
 #[derive(Debug)]
 pub struct Router {
-    /// The name in the labels.
+    /// The router's name in the labels.
     pub name: String,
     pub chain: Chain,
     pub target: Arc<Target>,
-    /// Why the router answers 503, for users: a middleware is missing or invalid, or the service cannot be reached. A router never serves
-    /// without its authentication.
+    /// If set, the router responds with 503, and this is the user-facing reason: a middleware is missing or invalid, or the service is unreachable. A router never serves requests without its authentication.
     pub closed: Option<String>,
     pub meter: Arc<Meter>,
 }
 
-/// The tasks that answer, and how they are spoken to.
+/// The tasks that serve a router's requests, and how to connect to them.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The name in the labels.
+    /// The target's name in the labels.
     pub name: String,
     /// The name of the swarm's service.
     pub service: String,
@@ -30,7 +29,7 @@ pub struct Target {
     pub backends: Vec<Backend>,
     pub port: u16,
     pub scheme: Scheme,
-    /// The task gets the client's `Host` header; else its own address.
+    /// Whether the client's `Host` header is forwarded. If false, the header is set to the task's address.
     pub passes_host: bool,
     pub sticky: Option<Sticky>,
 }

@@ -32,7 +32,7 @@ fn state(table: &Table, router: &str) -> String {
     found.unwrap().state.to_string()
 }
 
-/// What the middlewares of a router answer, or 200.
+/// Returns the status with which a router's middlewares respond, or 200.
 fn status(table: &Table, trial: &Trial) -> u16 {
     let request = trial.request();
     let Way::Router(router) = table.find(&request) else {

@@ -6,33 +6,33 @@
 
 use super::{Line, huffman};
 
-/// Bytes of the connection preface, and of the head of a frame.
+/// The lengths of the connection preface and of a frame header, in bytes.
 const PREFACE: usize = 24;
 const HEAD: usize = 9;
-/// The largest payload of a frame that the gateway allows, in bytes.
+/// The maximum frame payload that the gateway allows, in bytes.
 const LARGEST: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
-/// A request begins with at most two sizes of the table and five pseudo-headers.
+/// A header block starts with at most two HPACK table size updates and five pseudo-headers.
 const FIRST_FIELDS: usize = 7;
 
-/// Follows the frames of one connection.
+/// Tracks the frame boundaries of one connection.
 #[derive(Debug)]
 pub struct Frames {
-    /// How many of the next bytes pass unchanged.
+    /// The number of upcoming bytes to pass through unchanged.
     passing: usize,
-    /// The start of a frame that cannot be judged yet.
+    /// The start of a frame, buffered until enough of the frame has arrived to inspect it.
     held: Vec<u8>,
 }
 
-/// The heads of requests among some frames.
+/// Counts the requests, header bytes and frames in a chunk of input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Heads {
     pub requests: usize,
     pub bytes: usize,
-    /// The number of all frames, with or without a head.
+    /// The total number of frames of any type.
     pub frames: usize,
 }
 
@@ -46,7 +46,7 @@ impl Default for Frames {
 }
 
 impl Frames {
-    /// Takes the next bytes from the client, and adds to `out` what the parser gets for them.
+    /// Processes the next bytes from the client, and appends the input for the HTTP/2 parser to `out`.
     pub fn encode(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Heads {
         let mut heads = Heads::default();
         while !bytes.is_empty() {
@@ -70,7 +70,7 @@ impl Frames {
         heads
     }
 
-    /// How many more bytes are needed to judge the present frame.
+    /// Returns how many more bytes are needed to inspect the current frame.
     fn missing(&self) -> usize {
         let is_needed_whole =
             self.held.len() >= HEAD && self.held[3] == HEADERS && length(&self.held) <= LARGEST;
@@ -83,7 +83,7 @@ fn length(frame: &[u8]) -> usize {
     u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize
 }
 
-/// The frame with its `:path` encoded. `None`: the frame needs no change. For frames other than HEADERS, `frame` is only the head.
+/// Returns the frame with its `:path` percent-encoded, or `None` if it needs no change. For frames other than HEADERS, `frame` is only the frame header.
 fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
     let (mut start, mut end) = (HEAD, frame.len());
     if frame[4] & PADDED != 0 {
@@ -106,10 +106,10 @@ fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
     (payload <= LARGEST).then_some(changed)
 }
 
-/// Advances `block` to the value of a `:path` that stays out of the table.
+/// Advances `block` to the value of `:path`. Returns `None` if there is none, or if it uses the HPACK table.
 fn find_path(block: &mut &[u8]) -> Option<()> {
     for _ in 0..FIRST_FIELDS {
-        // The bits of the field's first number, and whether a value follows.
+        // The prefix length of the field's first integer, and whether a value follows.
         let (bits, has_value) = match *block.first()? {
             0x80.. => (7, false),
             0x40.. => (6, true),
@@ -146,7 +146,7 @@ fn raw_text<'a>(block: &mut &'a [u8]) -> Option<&'a [u8]> {
     block.split_off(..length)
 }
 
-/// A number that begins in the lowest `bits` of the first byte.
+/// Reads an HPACK integer whose prefix is the lowest `bits` of the first byte.
 fn number(block: &mut &[u8], bits: u32) -> Option<usize> {
     let full = (1 << bits) - 1;
     let mut number = usize::from(*block.split_off_first()?) & full;
@@ -163,7 +163,7 @@ fn number(block: &mut &[u8], bits: u32) -> Option<usize> {
     None
 }
 
-/// Writes the length of a text without Huffman code.
+/// Writes the length prefix of a string that is not Huffman-coded.
 fn write_length(length: usize, out: &mut Vec<u8>) {
     let Some(mut rest) = length.checked_sub(0x7f) else {
         return out.push(length as u8);

@@ -16,7 +16,7 @@ const LENGTHS: [u8; 256] = [
 const LONGEST: usize = 30;
 
 struct Code {
-    /// How many words have each length.
+    /// The number of code words of each length.
     counts: [usize; LONGEST + 1],
     /// All bytes, in the order of their code words.
     bytes: [u8; 256],
@@ -40,7 +40,7 @@ static CODE: Code = {
     Code { counts, bytes }
 };
 
-/// None: the text is not valid.
+/// Returns `None` if the input is invalid.
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len() * 2);
     // `first` is the lowest word with `length` bits, and `index` is its position in `CODE.bytes`.
@@ -58,6 +58,6 @@ pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
             }
         }
     }
-    // The last byte is filled up with ones.
+    // The last byte must be padded with one bits.
     (length < 8 && word == (1 << length) - 1).then_some(decoded)
 }

@@ -30,7 +30,7 @@ pub enum Error {
     Make(#[from] rcgen::Error),
 }
 
-/// A certificate that can be used.
+/// A parsed certificate with its key.
 #[derive(Debug)]
 pub struct Loaded {
     /// The certificate's names, in lower case.
@@ -61,7 +61,7 @@ pub fn certificate(pem: &str) -> Result<Loaded, Error> {
     Ok(Loaded { names, ends, key })
 }
 
-/// What tells an ACME server during a handshake that the swarm holds the domain: RFC 8737, 3.
+/// Creates the tls-alpn-01 certificate, which proves to an ACME server that the swarm controls the domain (RFC 8737, 3).
 pub fn proof(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
     let mut certificate = CertificateParams::new(vec![challenge.domain.clone()])?;
     let digest = digest(&SHA256, challenge.authorization.as_bytes());
@@ -69,7 +69,7 @@ pub fn proof(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
     sign(certificate)
 }
 
-/// The certificate for names that have no other.
+/// Creates the fallback certificate for names that have no other.
 pub fn self_signed() -> Result<Arc<CertifiedKey>, Error> {
     sign(CertificateParams::new(vec![
         "no-certificate-yet.invalid".to_owned(),
@@ -89,12 +89,12 @@ fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
     let key = KeyPair::generate()?;
     let certificate = certificate.self_signed(&key)?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| Error::Unreadable)?;
-    // `CertifiedKey::from_der` would refuse the extension of ACME, which it does not know.
+    // `CertifiedKey::from_der` would reject the ACME extension as unknown.
     let key = default_provider().key_provider.load_private_key(key)?;
     Ok(Arc::new(CertifiedKey::new(vec![certificate.der().clone()], key)))
 }
 
-/// An authority that signs nothing, as PEM.
+/// Creates a placeholder CA certificate as PEM. It is never used to sign anything.
 pub fn authority() -> Result<String, Error> {
     let certificate = CertificateParams::new(Vec::new())?.self_signed(&KeyPair::generate()?)?;
     Ok(certificate.pem())

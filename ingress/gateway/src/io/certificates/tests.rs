@@ -50,7 +50,7 @@ fn the_cheapest_that_is_valid_and_that_the_client_knows() {
         &of("modern")
     ));
     assert!(all.find("b.test", |_| true).is_none());
-    // One that has ended is better than a stranger's.
+    // An expired certificate is better than one for another name.
     let left = load(vec![ended], &Certificates::default());
     assert!(left.find("a.test", |_| true).is_some());
 }

@@ -1,9 +1,8 @@
-//! Makes HTTP/2 connections take turns when they bring many requests or frames at once.
+//! Throttles HTTP/2 connections that send many requests or frames at once. Such a connection must wait for a permit before it is parsed.
 //!
-//! A request counts against the memory budget only once its async task runs. Without turns, a thread could first parse the requests of
-//! all its connections. That can take much memory: a header of one byte on the wire takes 80 bytes once it is parsed.
+//! A request counts against the memory budget only once its async task runs. Without throttling, a thread could first parse the requests of all its connections. That can take a lot of memory: a header of one byte on the wire takes 80 bytes once it is parsed.
 //!
-//! Small frames, such as pings, take no memory but time. Without turns, a connection could keep its thread for 100,000 of them at once.
+//! Small frames, such as pings, cost CPU time instead. Without throttling, one connection could occupy its thread for 100,000 frames in a row.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,18 +13,18 @@ use tokio::task::yield_now;
 
 use crate::core::target::frames::Heads;
 
-/// The bytes of memory for one parsed request, without its head.
+/// The memory for one parsed request, excluding its headers, in bytes.
 const OF_REQUEST: usize = 4096;
-/// The most bytes of memory for each byte of a head.
+/// The worst-case memory per header byte on the wire, in bytes.
 const OF_BYTE: usize = 80;
-/// Each frame counts as this many bytes, so that a burst of over 256 frames needs a turn.
+/// Each frame counts as this many bytes, so that a burst of over 256 frames needs a permit.
 const OF_FRAME: usize = 256;
-/// A burst of up to this many bytes needs no turn, because it fits into each connection's own memory.
+/// A burst of up to this many bytes needs no permit, because it fits into the connection's own reservation.
 const FREE: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
 pub struct Burst {
-    /// Memory for the heads that were read since the connection last had to wait.
+    /// The estimated memory cost of the frames read since the connection last had to wait.
     bytes: usize,
     turn: Option<oneshot::Receiver<()>>,
 }
@@ -35,16 +34,16 @@ impl Burst {
         self.bytes += heads.requests * OF_REQUEST + heads.bytes * OF_BYTE + heads.frames * OF_FRAME;
     }
 
-    /// Call this when nothing is left to read from the client. The requests so far get their places before the connection runs again.
+    /// Ends the burst. Call this when nothing is left to read. The requests read so far will reserve their memory before the connection is polled again.
     pub fn end(&mut self) {
         self.bytes = 0;
     }
 
-    /// Ready when the heads may be parsed.
+    /// Returns `Ready` when the buffered frames may be parsed.
     pub fn poll_turn(&mut self, context: &mut Context<'_>, turns: &Arc<Semaphore>) -> Poll<()> {
         if self.bytes > FREE {
             let turn = self.turn.get_or_insert_with(|| wait(turns.clone()));
-            // An error means that the process ends.
+            // An error means that the process is shutting down.
             ready!(Pin::new(turn).poll(context)).ok();
             *self = Burst::default();
         }
@@ -52,13 +51,13 @@ impl Burst {
     }
 }
 
-/// A task of its own holds the turn, so that no client can keep it.
+/// Acquires a permit in a separate task, so that no client can hold on to it.
 fn wait(turns: Arc<Semaphore>) -> oneshot::Receiver<()> {
     let (begin, turn) = oneshot::channel();
     tokio::spawn(async move {
         let _turn = turns.acquire().await;
         if begin.send(()).is_ok() {
-            // First the connection runs, and then its new requests.
+            // Yield twice: once for the connection to run, and once for its new requests.
             yield_now().await;
             yield_now().await;
         }

@@ -14,34 +14,34 @@ use crate::io::limits::{CANCELLED, CANCELLED_EVERY, Ticket};
 use crate::io::room::Load;
 use crate::io::transit::Transit;
 
-/// The state of one connection, which all its requests can reach.
+/// The state of one connection, shared with all its requests.
 pub struct Link {
     pub peer: IpAddr,
-    /// `peer` as text.
+    /// The `peer` address, formatted as a header value.
     pub peer_name: HeaderValue,
     /// The version of TLS, such as `TLSv1_3`.
     pub tls: Option<&'static str>,
     pub ticket: Ticket,
-    /// Follows the connection's own bytes, and the bodies of its HTTP/1 requests.
+    /// Tracks the connection's own unsent bytes, and the bodies of its HTTP/1 requests.
     pub transit: Arc<Transit>,
     window: Mutex<Weak<Load>>,
     phase: AtomicU8,
-    /// The time at which all of the client's cancelled requests are forgotten.
+    /// The time at which the leaky bucket that counts cancelled requests will be empty.
     forgiven: Mutex<Instant>,
 }
 
-/// What the client is to send.
+/// What the connection expects from the client next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
     /// The head of a request.
     Head,
     Body,
-    /// Nothing until the client has its answer.
+    /// No input is expected until the response has been sent.
     Answer,
-    /// Any bytes, as in HTTP/2 or WebSocket.
+    /// Any input is allowed, as in HTTP/2 or WebSocket.
     Free,
-    /// Nothing more at all.
+    /// The connection is being aborted, and accepts no more input.
     Expelled,
 }
 
@@ -60,13 +60,13 @@ impl Link {
         }
     }
 
-    /// The link of a request that came over a [`super::Connection`].
+    /// Returns the shared state of the [`super::Connection`] that a request arrived on.
     pub fn of(digest: Option<&pingora_core::protocols::Digest>) -> Option<&Arc<Link>> {
         let data = digest?.proxy_digest.as_ref()?.user_data.as_ref()?;
         data.downcast_ref()
     }
 
-    /// Plans memory for what an HTTP/2 client may send before it is read. All uploads of a connection share these `bytes`.
+    /// Reserves memory for the HTTP/2 receive window. All uploads of a connection share these `bytes`.
     pub fn window(&self, bytes: u64) -> Arc<Load> {
         let mut window = self.window.lock();
         window.upgrade().unwrap_or_else(|| {
@@ -90,8 +90,7 @@ impl Link {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Counts an HTTP/2 request that the client took back. A client that does so too fast is disconnected: each of these
-    /// requests has cost the gateway and a task some work (rapid reset).
+    /// Counts an HTTP/2 request that the client cancelled. A client that cancels too fast is disconnected, because each request costs the gateway and a task some work (rapid reset attack).
     pub fn count_cancelled(&self) {
         let now = Instant::now();
         let mut forgiven = self.forgiven.lock();
@@ -102,8 +101,7 @@ impl Link {
     }
 }
 
-/// Wraps the link in the digest that pingora gives to each request of a connection. The digest is meant for upstream proxies, which the
-/// gateway does not have.
+/// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is meant for upstream proxies, which the gateway does not use.
 pub fn digest(link: Arc<Link>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
     ProxyDigest::new(Box::new(response.into()), Some(Box::new(link)))

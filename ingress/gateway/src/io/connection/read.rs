@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Connection, Phase, Socket};
 use crate::io::limits::HEAD_SIZE;
 
-/// The bytes that are read before pingora asks for them. Most heads fit.
+/// How many bytes are read before pingora asks for them. Most request heads fit.
 const AHEAD: usize = 4096;
 
 const TOO_LARGE: &[u8] =
@@ -19,7 +19,7 @@ const TOO_LARGE: &[u8] =
 const TOO_SLOW: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 impl Connection {
-    /// Waits for the first bytes of the next request. False: the client has closed the connection, or its time is over.
+    /// Waits for the first bytes of the next request. Returns false if the client closes the connection or the deadline passes.
     pub async fn is_asked(&mut self) -> bool {
         std::future::poll_fn(|context| self.poll_asked(context)).await
     }
@@ -70,8 +70,7 @@ impl Connection {
             self.take_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
-        // Empty lines before a request end no head. pingora parses the whole head again after each read, so a cut at each of these
-        // lines would take quadratic time.
+        // Empty lines before a request do not end its head. pingora reparses the whole head after each read, so splitting the input at each of these lines would take quadratic time.
         let padding = self.line.padding(read);
         self.line = self.line.after(read);
         if self.head == 0 {
@@ -114,7 +113,7 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// While a request is answered, pingora reads only to learn whether the client is still there.
+    /// Polls for a disconnect. While a response is pending, pingora reads only to detect that the client has left.
     fn poll_gone(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
             match ready!(self.poll_ahead(context)) {
@@ -123,7 +122,7 @@ impl Connection {
                 Ok(()) => {}
             }
         }
-        // The client has sent its next request. No waker is needed, because pingora also waits for the end of the answer.
+        // The client has pipelined its next request. No waker is needed, because pingora also waits for the end of the response.
         Poll::Pending
     }
 
@@ -142,7 +141,7 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let phase = self.link.phase();
-        // pingora reads while it waits for the task. It does not flush an answer of known length before its end.
+        // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of known length only at its end.
         if matches!(phase, Phase::Body | Phase::Answer)
             && let Poll::Ready(Err(error)) = self.as_mut().poll_flush(context)
         {

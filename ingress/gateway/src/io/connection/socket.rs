@@ -10,9 +10,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::link::Link;
 
-/// The longest time for which a client's remaining bytes are read and discarded.
+/// The maximum time spent reading and discarding a client's remaining bytes.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The most bytes that are read and discarded.
+/// The maximum number of bytes to read and discard.
 const ENOUGH: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -30,10 +30,9 @@ impl Socket {
     }
 }
 
-/// Reads what the client still sends, and then closes the socket. The connection counts for its client (`link`) until then.
+/// Discards what the client still sends, and then closes the socket. Until then, `link` keeps the connection counted against the client's limit.
 ///
-/// If the socket were closed at once, the kernel would answer the rest with a reset, and the client would lose the answer that it has
-/// not read yet: "connection reset" in place of "413 Content Too Large".
+/// If the socket were closed at once, the kernel would reply to further data with a reset. The client would lose the unread response, and see "connection reset" instead of "413 Content Too Large".
 pub fn linger(socket: Socket, link: Arc<Link>) {
     let Ok(runtime) = Handle::try_current() else {
         return;
@@ -43,7 +42,7 @@ pub fn linger(socket: Socket, link: Arc<Link>) {
             Socket::Plain(stream) => stream,
             Socket::Tls(stream) => stream.into_inner().0,
         };
-        // Whatever goes wrong here, the connection is closed at the end.
+        // Errors are ignored, because the connection is closed anyway.
         stream.shutdown().await.ok();
         let rest = &mut stream.take(ENOUGH);
         tokio::time::timeout(PATIENCE, tokio::io::copy(rest, &mut tokio::io::sink()))

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use super::{Connection, Socket, Stall};
 use crate::io::limits::LEAST_TAKEN;
 
-/// Small writes are put together up to this size, which is that of a TLS record.
+/// Small writes are coalesced up to this size, which is the size of a TLS record.
 const OUT: usize = 16 * 1024;
-/// The largest write that is collected. Larger writes are not worth a copy.
+/// The largest write that is buffered. Larger writes are not worth copying.
 const SMALL: usize = 4 * 1024;
 
 impl Connection {
-    /// Gives to the socket what was collected.
+    /// Writes the buffered output to the socket.
     fn poll_out(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.out.len() {
             let out = std::mem::take(&mut self.out);
@@ -53,7 +53,7 @@ impl Connection {
         }
     }
 
-    /// To be called when the socket takes nothing more.
+    /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would block.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         self.blocked.get_or_insert_with(|| self.link.transit.unsent());
         let stall = self.link.ticket.times().stall;
@@ -79,7 +79,7 @@ impl AsyncWrite for Connection {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let size = parts.iter().map(|part| part.len()).sum::<usize>();
-        // HTTP/2 puts its frames together by itself.
+        // HTTP/2 coalesces its frames itself.
         let is_small = size <= SMALL && !self.is_http2;
         if !is_small || self.out.len() + size > OUT {
             ready!(self.poll_out(context))?;

@@ -1,4 +1,4 @@
-//! Sends answers that do not come from a task: replies of middlewares, the gateway's own errors, and custom error pages (`errors`).
+//! Sends responses that do not come from a task: replies of middlewares, the gateway's own errors, and custom error pages (`errors`).
 
 use bytes::Bytes;
 use http::header::{
@@ -15,7 +15,7 @@ use crate::core::request::{HeaderEdit, Page, Question, Reply};
 use crate::core::{forwarding, framing};
 use crate::io::state::Gateway;
 
-/// A reply whose text is the name of the status.
+/// Builds a plain-text reply whose body is the status's reason phrase.
 pub fn plain(status: StatusCode) -> Reply {
     let text = match status {
         // The texts for 404 and 503 are Traefik's, because monitoring looks for them.
@@ -33,9 +33,9 @@ pub fn plain(status: StatusCode) -> Reply {
 
 /// # Errors
 ///
-/// The client is gone.
+/// The client has disconnected.
 pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<()> {
-    // A page of another service may be large.
+    // Reserve memory for the body, because an error page from another service may be large.
     let _load = call
         .transit
         .as_ref()
@@ -53,7 +53,7 @@ pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<(
     session.write_response_body(body, true).await
 }
 
-/// The declared size of an answer's body, if the answer has a body.
+/// Returns the declared size of the response body, if the response has a body.
 pub fn size(answer: &ResponseHeader) -> Option<u64> {
     framing::size(&answer.headers).filter(|_| answer.status != StatusCode::NOT_MODIFIED)
 }
@@ -70,7 +70,7 @@ pub fn edit(answer: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {
 }
 
 impl Gateway {
-    /// The reply for an error of the gateway itself, with the router's error page if it has one.
+    /// Builds the reply for an error of the gateway itself. Uses the router's error page if it has one.
     pub(super) async fn apology(&self, request: &RequestHeader, call: &Call, status: StatusCode) -> Reply {
         let changes = call
             .run
@@ -84,7 +84,7 @@ impl Gateway {
         reply.unwrap_or_else(|| plain(status))
     }
 
-    /// Fetches an error page. `None`: the page's service does not answer.
+    /// Fetches an error page. Returns `None` if the page's service does not respond.
     pub(super) async fn page(
         &self,
         request: &RequestHeader,

@@ -30,22 +30,22 @@ pub struct Call {
     pub turn: Option<Turn>,
     /// The client's address, according to trusted proxies if there are any.
     pub client: Option<IpAddr>,
-    /// The client spoke TLS, with the gateway or with a trusted proxy.
+    /// Whether the client used TLS, either to the gateway or to a trusted proxy.
     pub is_tls: bool,
     pub router: Option<Arc<Router>>,
     pub run: Option<Run>,
     pub changes: Changes,
-    /// What the client gets from the gateway itself.
+    /// The response to send if the gateway responds itself instead of a task.
     pub reply: Option<Reply>,
-    /// The task that has the request now, and its address.
+    /// The task that is currently handling the request, and its address.
     pub visit: Option<(Visit, SocketAddr)>,
-    /// Set if the request must not be repeated and goes over a reused connection.
+    /// Tracks the delivery of a non-idempotent request on a reused connection. `None` for other requests.
     pub sent: Option<Sent>,
-    /// The tasks that did not take the request.
+    /// The tasks that did not accept the request.
     pub tried: Vec<Arc<Task>>,
-    /// Bytes of the request's body so far.
+    /// The number of request body bytes received so far.
     pub received: u64,
-    /// Bytes of the answer's body so far, if they have a limit.
+    /// The number of response body bytes so far, which is checked against the size limit.
     pub answered: u64,
     /// Watches the body of an HTTP/2 request.
     pub upload: Option<Upload>,
@@ -88,7 +88,7 @@ impl Call {
 
     /// # Errors
     ///
-    /// A body of this size exceeds the router's limit for answers.
+    /// A body of this size exceeds the router's limit for responses.
     pub fn check_answer(&self, size: u64) -> Result<()> {
         match self.changes.max_answer {
             Some(max) if size > max => Err(Error::new(ErrorType::HTTPStatus(500))),
@@ -96,7 +96,7 @@ impl Call {
         }
     }
 
-    /// Follows a part of a body on its way through the gateway.
+    /// Tracks a body chunk until it has been sent.
     pub fn follow(&self, body: &mut Option<Bytes>) {
         if let Some(transit) = &self.transit {
             *body = body.take().map(|part| transit.follow(part));
@@ -113,7 +113,7 @@ impl Call {
         }
     }
 
-    /// The value of `Set-Cookie` that leads the client back to its task, if the client needs a new cookie.
+    /// Returns the `Set-Cookie` value that pins the client to its task, if the client needs a new sticky cookie.
     pub fn new_cookie(&self) -> Option<String> {
         let (visit, _) = self.visit.as_ref().filter(|(visit, _)| visit.is_new)?;
         let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
@@ -135,7 +135,7 @@ impl Call {
         );
     }
 
-    /// The request's line in the access log.
+    /// Builds the request's access log entry.
     pub fn entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
         let request = session.req_header();
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
@@ -159,7 +159,7 @@ impl Call {
     }
 }
 
-/// Counts a request that the gateway breaks off: for want of memory, or because its upload has stopped.
+/// Counts a request that the gateway aborted, because memory ran out or its upload stalled.
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
@@ -175,7 +175,7 @@ impl Drop for Call {
     }
 }
 
-/// The status that the client got, or would have got. 499: the client left before there was an answer.
+/// Returns the status that the client got or would have got, or 499 if the client disconnected before the response.
 fn status(session: &Session, error: Option<&Error>) -> u16 {
     let answered = session.response_written().map(|answer| answer.status);
     let answered =
@@ -184,7 +184,7 @@ fn status(session: &Session, error: Option<&Error>) -> u16 {
     status.map_or(499, |status| status.as_u16())
 }
 
-/// The status that the client gets for an error. `None`: the client is gone. As in Traefik's `pkg/proxy/httputil/proxy.go`.
+/// Maps an error to a response status, as in Traefik's `pkg/proxy/httputil/proxy.go`. Returns `None` if the client has disconnected.
 pub fn error_status(error: &Error) -> Option<StatusCode> {
     use ErrorType::*;
     let is_timeout = matches!(

@@ -1,5 +1,4 @@
-//! Compresses answers with gzip. Each chunk from the task is sent to the client at once, so streaming keeps working. pingora's own
-//! compression is not used, because it buffers the data until a lot has accumulated.
+//! Compresses responses with gzip. Each chunk from the task is sent to the client at once, so streaming keeps working. pingora's own compression is not used, because it buffers the data until a lot has accumulated.
 
 use std::any::Any;
 use std::io::Write;
@@ -19,20 +18,20 @@ use crate::core::compression;
 use crate::io::room::Load;
 use crate::io::transit::Transit;
 
-/// The level of gzip, from 1 to 9. Higher levels cost much time for little gain.
+/// The gzip level, from 1 to 9. Higher levels cost much more time for little gain.
 const LEVEL: u32 = 4;
-/// Memory of one compressor, in bytes.
+/// The memory that one compressor needs, in bytes.
 const COMPRESSOR: u64 = 384 * 1024;
 
 pub struct Builder;
 
 #[derive(Default)]
 pub struct Compression {
-    /// The request's transit. Must be set before the answer comes.
+    /// The request's body tracker. It must be set before the response arrives.
     pub transit: Option<Arc<Transit>>,
     is_accepted: bool,
     knows_chunks: bool,
-    /// None: the answer stays as it is, or has ended.
+    /// The compressor and its memory reservation. `None` if the response is not compressed, or has ended.
     compressor: Option<(GzEncoder<Vec<u8>>, Load)>,
 }
 
@@ -43,7 +42,7 @@ impl HttpModuleBuilder for Builder {
 }
 
 impl Compression {
-    /// None: the answer is not compressed.
+    /// Compresses a chunk. Returns `None` if the response is not being compressed.
     fn compress(&mut self, part: &[u8], is_end: bool) -> Result<Option<Bytes>> {
         let (Some((compressor, _)), Some(transit)) = (&mut self.compressor, &self.transit) else {
             return Ok(None);
@@ -52,7 +51,7 @@ impl Compression {
             true => compressor.try_finish(),
             false => compressor.flush(),
         });
-        done.or_err(ErrorType::InternalError, "compressing an answer")?;
+        done.or_err(ErrorType::InternalError, "compressing a response")?;
         let compressed = transit.follow(std::mem::take(compressor.get_mut()).into());
         if is_end {
             self.compressor = None;
@@ -64,7 +63,7 @@ impl Compression {
 #[async_trait]
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
-        // A compressed answer has no length, so a client of HTTP/1.0 would lose its connection.
+        // A compressed response has no known length, so an HTTP/1.0 client would lose its keep-alive connection.
         self.is_accepted = compression::accepts_gzip(&request.headers)
             && request.method != Method::HEAD
             && request.version != Version::HTTP_10;
@@ -96,7 +95,7 @@ impl HttpModule for Compression {
         Ok(())
     }
 
-    /// pingora sends the end of the compressed text in place of the trailers.
+    /// pingora sends the end of the compressed body instead of the trailers.
     fn response_trailer_filter(&mut self, _: &mut Option<Box<HeaderMap>>) -> Result<Option<Bytes>> {
         self.compress(&[], true)
     }

@@ -23,18 +23,18 @@ use crate::io::transit::Transit;
 const PROOFS: &str = "/.well-known/acme-challenge/";
 
 impl Gateway {
-    /// Finds out where a request goes, and what is to be changed in it.
+    /// Determines the request's router, and the changes to apply to the request.
     ///
     /// # Errors
     ///
-    /// The request goes to no task. The error is the client's answer.
+    /// The request must not be forwarded. The error is the response for the client.
     pub(super) async fn enter(&self, session: &mut Session, call: &mut Call) -> Result<(), Reply> {
         self.receive(session, call)?;
         let router = self.find(session.req_header(), call)?;
         self.pass(session.req_header(), call, router).await
     }
 
-    /// Checks the head, and brings it into the shape in which middlewares and tasks see it.
+    /// Validates the request head, and normalizes it for middlewares and tasks.
     fn receive(&self, session: &mut Session, call: &mut Call) -> Result<(), Reply> {
         let downstream = session.as_downstream_mut();
         let link = Link::of(downstream.digest()).cloned();
@@ -45,7 +45,7 @@ impl Gateway {
         } else {
             framing::size(&downstream.req_header().headers)
         };
-        // pingora would copy the extensions with the head.
+        // Take the extensions out, because pingora would clone them with the head.
         let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
         let transit = extensions.remove::<Arc<Transit>>();
         call.transit
@@ -67,7 +67,7 @@ impl Gateway {
         let fault = framing::fault(downstream.req_header(), || downstream.to_h1_raw());
         let fault = fault.map_or_else(|| framing::normalize(downstream.req_header_mut()), Err);
         if fault.is_err() {
-            // Where the next request begins is not certain.
+            // Close the connection, because it is unclear where the next request begins.
             downstream.set_keepalive(None);
             return Err(plain(StatusCode::BAD_REQUEST));
         }
@@ -114,7 +114,7 @@ impl Gateway {
             Way::ToHttps(uri) => {
                 let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
                 let mut reply = plain(match is_plain {
-                    // A port other than 443 is for a trial, so browsers must not remember the redirect.
+                    // A port other than 443 is only used for testing, so browsers must not cache the redirect.
                     _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
                     true => StatusCode::MOVED_PERMANENTLY,
                     // After 308, a client repeats the method and the body.
@@ -161,7 +161,7 @@ impl Gateway {
         }
     }
 
-    /// Does [`Run::next`] on another thread. Checking a password takes many milliseconds, and this thread has other clients.
+    /// Runs [`Run::next`] on a blocking thread. Checking a password takes many milliseconds, and this thread serves other clients too.
     async fn check_password(
         &self,
         router: &Router,
@@ -176,7 +176,7 @@ impl Gateway {
             let reply = plain(StatusCode::TOO_MANY_REQUESTS);
             return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
         };
-        // A browser sends many requests with the same password, and the first of them has been checked by now.
+        // Check again after the wait. A browser sends many requests with the same password, and an earlier one may have verified it by now.
         if !router.chain.is_slow(&asked) {
             return run.next(&asked, self.began.elapsed());
         }
@@ -184,7 +184,7 @@ impl Gateway {
         let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.began.elapsed());
         let mut copy = Call::default();
         (copy.link, copy.is_tls) = (call.link.clone(), call.is_tls);
-        // The thread owns `check`, because it computes on even if the request is dropped.
+        // The thread owns `check`, because it keeps running even if the request is dropped.
         let done = tokio::task::spawn_blocking(move || {
             let host = framing::host(&head.headers);
             let step = moved.next(&request(&head, &host, &copy), now);

@@ -50,7 +50,7 @@ async fn a_task_that_refuses_is_left_alone_for_a_second() {
     assert!((0..50).all(|_| choose().id != refused.id));
     tokio::time::advance(Duration::from_millis(10)).await;
     assert!((0..50).any(|_| choose().id == refused.id));
-    // If all refuse, they are asked all the same.
+    // If all tasks refuse connections, they are tried anyway.
     for id in ["a", "b"] {
         tasks.pause(&tasks.by_id[id]);
     }
@@ -71,7 +71,7 @@ async fn a_task_that_stays_keeps_its_requests_and_one_that_goes_gets_none() {
         2,
         "they were spread evenly"
     );
-    // The router may still be that of the former feed.
+    // The router may still belong to the previous feed.
     assert!((0..50).all(|_| new.choose(&target, &HeaderMap::new(), &[]).unwrap().0.task.id == "b"));
     drop(open);
     assert_eq!(new.by_id["b"].open.load(Ordering::Relaxed), 0);

@@ -12,7 +12,7 @@ fn fault(object: &str) -> Fault {
     Fault::new(object, Finding::warning("service", text, "mend it"))
 }
 
-/// A leader and a server that takes each message.
+/// A leader, and a webhook server that accepts every message.
 #[derive(Default)]
 struct World {
     memory: Memory,
@@ -39,7 +39,7 @@ impl World {
         self.memory.sent(due, now);
     }
 
-    /// Looks every five seconds while the fault is there at the times that `is_there` says.
+    /// Polls every five seconds. The fault is present at the times for which `is_there` returns true.
     fn watch(&mut self, from: i64, to: i64, is_there: impl Fn(i64) -> bool) {
         for now in (from..to).step_by(5) {
             let found = [fault("web")];
@@ -64,7 +64,7 @@ fn what_is_soon_over_wakes_nobody() {
     assert!(world.told.is_empty(), "{:?}", world.told);
 }
 
-/// Its tasks run for some seconds each time, and for a moment nothing is wrong.
+/// The service's tasks run for a few seconds after each restart, so the fault disappears briefly.
 #[test]
 fn a_service_that_always_fails_is_one_fault() {
     let mut world = World::default();
@@ -80,7 +80,7 @@ fn an_update_that_goes_on_is_no_fault() {
         world.look(now, &[Fault { step, ..fault("web") }]);
     }
     assert!(world.told.is_empty(), "{:?}", world.told);
-    // It stands still.
+    // The update stalls.
     for now in (3600..3800).step_by(5) {
         world.look(
             now,
@@ -140,7 +140,7 @@ fn a_fault_that_gets_worse_is_told_again() {
 }
 
 proptest! {
-    /// Leaders come and go, and each knows only what the last one stored.
+    /// The leader changes repeatedly, and each new leader knows only what its predecessor stored.
     #[test]
     fn another_leader_sends_nothing_twice_and_forgets_nothing(
         changes in proptest::collection::btree_set(0i64..3600, 0..5),

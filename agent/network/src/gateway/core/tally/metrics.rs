@@ -6,7 +6,7 @@ use skep_host::core::prometheus::{Family, Kind, Label, Text};
 use super::{Router, Tally, seconds};
 
 impl Tally {
-    /// Requests that no router takes have empty labels.
+    /// Writes the metrics. Requests that match no router have empty labels.
     pub fn write(&self, text: &mut Text) {
         let mut requests = text.counter(
             "skep_gateway_requests_total",

@@ -25,7 +25,7 @@ fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Count
 fn reports_are_added_up_and_the_last_minute_goes_on() {
     let at = Duration::from_secs;
     let mut tally = Tally::default();
-    // Two workers, one of which takes over from the other.
+    // Two workers, one of which replaces the other.
     tally.add(at(0), vec![counted("web", [0, 30, 0, 0, 0], &[(2, 30)])]);
     tally.add(
         at(1),

@@ -32,7 +32,7 @@ pub enum Op {
     Purge,
     /// Installs a snapshot from the leader that ends after the log.
     InstallAhead,
-    /// Installs a snapshot that ends at an uncommitted entry of the log, or at another entry in that place.
+    /// Installs a snapshot that ends at an uncommitted entry of the log, or at another entry with the same index.
     InstallInside,
     /// Writes `reached.json`.
     Remember,
@@ -42,7 +42,7 @@ pub enum Op {
 pub enum Stop {
     /// The store returned this error.
     Failed(String),
-    /// The store broke a promise.
+    /// The store violated a durability guarantee.
     Wrong(String),
 }
 
@@ -64,7 +64,7 @@ pub struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    /// Starts as a manager does, and compares the store with the promises. What a start has found must survive all later crashes.
+    /// Starts as a manager does, and compares the store with the allowed contents. What a start has found must survive all later crashes.
     pub async fn start(life: &'a mut Life, leaders: &'a mut Leaders) -> Result<Driver<'a>, Stop> {
         let allowed = life.allowed_after(0).to_vec();
         let folder = life.disk.root().join("raft");

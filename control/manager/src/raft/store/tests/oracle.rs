@@ -70,7 +70,7 @@ impl Content {
     }
 }
 
-/// A disk from one start of its manager on, and what the manager has promised at each step.
+/// A disk from one start of its manager on, and the contents that the manager has guaranteed at each step.
 pub struct Life {
     pub disk: Arc<SimDisk>,
     /// The contents that are allowed from a number of steps on.
@@ -95,7 +95,7 @@ impl Life {
         &promise.unwrap().1
     }
 
-    /// The next life, after a crash at that step.
+    /// Returns the next run, after a crash at that step.
     pub fn crash(&self, steps: usize, crash: Crash, chance: &mut Chance) -> Life {
         let image = self.disk.image_after(steps).after(crash, chance);
         Life::new(image, self.allowed_after(steps).to_vec())
@@ -110,7 +110,7 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Makes the entry after `previous`. Its command has about `size` bytes, and leaves its answer in the state.
+    /// Creates the entry after `previous`. Its command has about `size` bytes, and stores its response in the state.
     pub fn make(&mut self, previous: Option<LogId>, leader: CommittedLeaderId<u64>, size: usize) -> LogEntry {
         let log_id = LogId::new(leader, previous.map_or(0, |id| id.index + 1));
         let command = Command {

@@ -1,4 +1,4 @@
-//! Counts the fsyncs of concurrent writers, and tests that commands which share a log entry keep their own answers.
+//! Counts the fsyncs of concurrent writers, and tests that commands which share a log entry get their own responses.
 
 use futures_util::future::join_all;
 use skep_sim::{Chance, Crash, Image};

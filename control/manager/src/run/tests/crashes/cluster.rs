@@ -34,7 +34,7 @@ impl Host {
         self.disk
     }
 
-    /// Waits until the manager has stopped for its disk, in a way that lets the agent start it again.
+    /// Waits until the manager has halted because of its disk, in a way that lets the agent restart it.
     async fn stops_with(&self, expected: &str) {
         let group = self.running.group();
         until("the manager stops", || group.is_stranded()).await;
@@ -177,7 +177,7 @@ impl Swarm {
     async fn cut_power(mut self, chance: &mut Chance) -> Swarm {
         let clients = self.clients();
         self.write_through(0).await;
-        // No manager may hear of something that another manager wrote after its image was taken.
+        // No manager may receive something that another manager wrote after its image was taken.
         self.hosts.iter().for_each(|host| host.running.cut_off(true));
         let acknowledged = Arc::new(Mutex::new(self.acknowledged.lock().clone()));
         let vote = |host: &Host| host.running.group().core().metrics().borrow().vote.leader_id;

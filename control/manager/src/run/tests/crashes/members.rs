@@ -18,7 +18,7 @@ enum Found {
     /// A manager that makes its store now, and goes on with its join.
     Joining,
     Manager,
-    /// The node's store is in the folder `before-new-cluster-...`, and the node will hear again that it is a worker.
+    /// The node's store is in the directory `before-new-cluster-...`, and the node will be told again that it is a worker.
     SetAside,
     Worker,
 }

@@ -37,13 +37,13 @@ struct Recorder {
 
 impl Recorder {
     fn tell(&self, seen: Seen) {
-        // Nobody listens at a test's end.
+        // The receiver is gone at the end of a test.
         drop(self.seen.send((Instant::now(), self.index, seen)));
     }
 }
 
 impl Sink for Recorder {
-    /// All of them are on one host, which answers for those that ended.
+    /// All nodes are on one host, whose kernel responds for the stopped ones.
     fn silent(&mut self, node: u32) {
         self.mark(node, false);
     }
@@ -75,7 +75,7 @@ impl Sink for Recorder {
     }
 }
 
-/// Nodes 1 to [`NODES`], of which three may hold an address; it has settled with the first.
+/// Nodes 1 to [`NODES`], three of which may hold an address. The address has settled on the first.
 struct Swarm {
     key: [u8; 32],
     probes: BTreeMap<u32, Probe>,
@@ -205,7 +205,7 @@ async fn until<T>(what: &str, check: impl Fn() -> Option<T>) -> T {
     }
 }
 
-/// Several swarms at once, each of whose holders is killed again and again.
+/// Runs several swarms at once, and kills the active node of each repeatedly.
 async fn kills(swarms: u8, times: usize) -> (Vec<Duration>, Vec<Duration>) {
     let run = |number| async move {
         let mut swarm = Swarm::start(number).await;

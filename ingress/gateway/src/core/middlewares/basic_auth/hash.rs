@@ -20,7 +20,7 @@ pub enum Hash {
 
 impl Hash {
     /// # Errors
-    /// What is wrong with the hash, for users.
+    /// Returns a message for users if the hash is invalid.
     pub fn new(text: &str) -> Result<Hash, String> {
         if let Some(encoded) = text.strip_prefix("{SHA}") {
             let hash = STANDARD

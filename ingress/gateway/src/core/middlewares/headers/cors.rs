@@ -1,5 +1,4 @@
-//! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read answers. See
-//! <https://fetch.spec.whatwg.org/#http-cors-protocol>.
+//! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read responses. See <https://fetch.spec.whatwg.org/#http-cors-protocol>.
 
 use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
@@ -23,7 +22,7 @@ pub struct Cors {
 }
 
 impl Cors {
-    /// Reads the options of CORS. `None`: the middleware has no such option.
+    /// Parses the CORS options. Returns `None` if the middleware has none.
     pub fn read(options: &Options<'_>) -> Result<Option<Cors>, String> {
         let patterns = options.list("accesscontrolalloworiginlistregex").into_iter();
         let exposed = options.strings("accesscontrolexposeheaders");
@@ -57,7 +56,7 @@ impl Cors {
         Ok((has_lists || has_others).then_some(cors))
     }
 
-    /// The answer to a browser that asks before it sends the request itself.
+    /// Returns the response to a preflight request, or `None` for any other request.
     pub fn preflight(&self, pass: &Pass<'_>) -> Option<Reply> {
         let method = pass.header(&header::ACCESS_CONTROL_REQUEST_METHOD)?;
         let origin = pass.header(&ORIGIN)?;
@@ -107,7 +106,7 @@ impl Cors {
         passed.changes.headers.extend(edits);
     }
 
-    /// The allowed methods or headers. Browsers refuse `*` together with credentials, so the `asked` value is repeated instead.
+    /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the `requested` value is echoed instead.
     fn allowed(&self, list: &[String], asked: Option<&HeaderValue>) -> Option<HeaderValue> {
         if self.has_credentials && list.iter().any(|one| one == "*") {
             return asked.cloned();
@@ -146,7 +145,7 @@ impl Cors {
     }
 }
 
-/// The value of `Vary` with `Origin` added, because caches must keep the answers to different sites apart.
+/// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites apart.
 fn vary(passed: &Passed<'_>) -> Option<HeaderValue> {
     let before = edited(passed.headers, &passed.changes.headers, &VARY)
         .first()

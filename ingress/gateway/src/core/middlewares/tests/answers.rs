@@ -1,11 +1,11 @@
-//! Tests how the middlewares `headers` and `errors` change answers.
+//! Tests how the middlewares `headers` and `errors` change responses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use crate::core::request::Page;
 use crate::core::trial::{Trial, chain, forward, get, headers, reply};
 
-/// The headers of the answer to `trial` that a service gave with `before`.
+/// Returns the headers of the response to `trial`, if the service responded with the headers `before`.
 fn answered(lines: &[&str], trial: &Trial, before: &[(&'static str, &'static str)]) -> Vec<String> {
     let mut run = chain(&["a"], lines, &[]).unwrap().start();
     forward(&mut run, trial);

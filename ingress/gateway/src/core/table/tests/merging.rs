@@ -137,7 +137,7 @@ fn the_gateway_s_own_middlewares_are_those_of_files() {
     assert_eq!(value(vec![with("c", "Tag@docker")], "http://c.com"), "x: own");
 }
 
-/// A middleware is no wish for a route.
+/// Defining a middleware does not ask for a route.
 #[test]
 fn a_service_can_define_middlewares_without_being_reachable() {
     let lines = [

@@ -32,7 +32,7 @@ fn router<'a>(table: &'a Table, url: &str) -> &'a Router {
     }
 }
 
-/// The authentication service that is asked, or why the route is closed.
+/// Returns the authentication service that is called, or the reason why the route is closed.
 fn asked(table: &Table, url: &str) -> String {
     let router = router(table, url);
     match router.chain.start().next(&get(url).request(), moment(0)) {

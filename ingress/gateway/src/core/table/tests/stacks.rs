@@ -5,7 +5,7 @@ use super::*;
 use crate::core::problem::Grade;
 use crate::feed::Exposed;
 
-/// `requests` are URLs with what gets them: a router, `closed ROUTER`, an address, or nothing.
+/// `requests` are URLs with their expected destination: a router, `closed ROUTER`, an address, or nothing.
 #[track_caller]
 fn check(table: &Table, requests: &[(&str, &str)]) {
     for (url, expected) in requests {
@@ -205,7 +205,7 @@ fn an_api_has_a_path_and_a_port_of_its_own() {
     assert!(state(&table, "forgotten").starts_with("not served: its service has several ports"));
 }
 
-/// `forward-auth@file` stands in many stacks; its definition is in a file that only Traefik has.
+/// Many stacks use `forward-auth@file`, which is defined in a file that only Traefik has.
 #[test]
 fn a_login_page_guards_other_stacks() {
     let whoami = service(
@@ -239,7 +239,7 @@ fn a_login_page_guards_other_stacks() {
     );
 }
 
-/// The usual way to redirect everything: a catch-all on port 80 that ends at nothing.
+/// The usual way to redirect everything: a catch-all router on port 80 without a real service.
 #[test]
 fn a_catch_all_redirects_only_plain_http() {
     let table = table(
@@ -328,7 +328,7 @@ fn internal_entry_points_stay_internal() {
     assert_eq!((warnings(&unknown), warnings(&known)), (1, 0));
 }
 
-/// Error pages for all stacks, with the catch-all router that serves them where nothing else is.
+/// Error pages for all stacks, with the catch-all router that serves them if no other router matches.
 #[test]
 fn error_pages_come_from_a_service_of_their_own() {
     let pages = service(
